@@ -1,0 +1,173 @@
+//! The tag list of a repository with many tags.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use anyhow::{Result, bail};
+use async_trait::async_trait;
+
+use super::{
+    Case, Plan, Unit,
+    fixture::{self, Fixture, no_errors},
+};
+use crate::{
+    error::Mismatch,
+    measure::{Tally, drive},
+    registry::Registry,
+};
+
+const PREPARING_CLIENTS: usize = 16;
+const WALK_PAGE: u64 = 1000;
+const PAGE: u64 = 100;
+const PAGE_REQUESTS: u64 = 200;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Walk,
+    First,
+    Last,
+}
+
+struct Tags {
+    plan: Arc<Plan>,
+    part: Part,
+    fixture: Arc<Fixture>,
+}
+
+/// All pages of 1,000 tags; the first page of 100; the last page of 100. One client.
+pub(crate) fn list(plan: &Arc<Plan>) -> Vec<Box<dyn Case>> {
+    let fixture = Fixture::small(plan, "tags", 1);
+    let case = |part| Box::new(Tags { plan: plan.clone(), part, fixture: fixture.clone() }) as Box<dyn Case>;
+    [Part::First, Part::Last, Part::Walk].map(case).into()
+}
+
+#[async_trait]
+impl Case for Tags {
+    fn name(&self) -> String {
+        match self.part {
+            Part::Walk => format!("tags/all-pages-of-{WALK_PAGE}"),
+            Part::First => format!("tags/first-page-of-{PAGE}"),
+            Part::Last => format!("tags/last-page-of-{PAGE}"),
+        }
+    }
+
+    fn unit(&self) -> Unit {
+        Unit::Operation
+    }
+
+    fn repositories(&self) -> Vec<String> {
+        vec![self.fixture.repository.clone()]
+    }
+
+    async fn prepare(&self, registry: &Arc<Registry>) -> Result<()> {
+        if !self.fixture.prepare(&self.plan, registry).await? {
+            return Ok(());
+        }
+        let (fixture, target) = (self.fixture.clone(), registry.clone());
+        let tally = drive(registry, self.plan.unlimited(PREPARING_CLIENTS, self.plan.args.tags), move |_, index| {
+            let (fixture, session) = (fixture.clone(), target.session());
+            async move {
+                let manifest = &fixture.images[0].manifest;
+                session.put_manifest(&fixture.repository, &fixture::tag(index), manifest).await?;
+                Ok(0)
+            }
+        })
+        .await?;
+        no_errors(&tally, "tagging")
+    }
+
+    async fn round(&self, registry: &Arc<Registry>, _round: u32) -> Result<Tally> {
+        let (fixture, target, part, tags) = (self.fixture.clone(), registry.clone(), self.part, self.plan.args.tags);
+        let count = if part == Part::Walk { 5 } else { PAGE_REQUESTS };
+        let seen: Arc<Seen> = Arc::default();
+        let oddities = seen.clone();
+        let mut tally = drive(registry, self.plan.load(1, count), move |_, _| {
+            let (fixture, session, seen) = (fixture.clone(), target.session(), oddities.clone());
+            async move {
+                let repository = &fixture.repository;
+                let (start, page) = match part {
+                    Part::Walk => (0, WALK_PAGE),
+                    Part::First => (0, PAGE),
+                    Part::Last => (tags - PAGE, PAGE),
+                };
+                let last = (start > 0).then(|| fixture::tag(start - 1));
+                let mut answer = session.first_tags(repository, page, last.as_deref()).await?;
+                let mut received = std::mem::take(&mut answer.tags);
+                if received.len() as u64 > page {
+                    seen.unpaged.store(true, Ordering::Relaxed);
+                }
+                if part == Part::Walk {
+                    while let Some(next) = answer.next {
+                        answer = session.tags_at(repository, next).await?;
+                        received.append(&mut answer.tags);
+                        if received.len() as u64 > tags {
+                            bail!("more tags than were made");
+                        }
+                    }
+                }
+                check(received, start, if part == Part::Walk { tags } else { page }, tags, &seen)?;
+                Ok(0)
+            }
+        })
+        .await?;
+        tally.notes.extend(seen.notes());
+        Ok(tally)
+    }
+}
+
+/// Departures from the specification that are worth a note and do not make the figures worthless.
+#[derive(Debug, Default)]
+struct Seen {
+    unpaged: AtomicBool,
+    unordered: AtomicBool,
+}
+
+impl Seen {
+    fn notes(&self) -> impl Iterator<Item = String> {
+        let notes = [
+            (
+                &self.unpaged,
+                "answers with more tags than n asked for: what is compared here is a page with a whole list",
+            ),
+            (&self.unordered, "tags not in lexical order"),
+        ];
+        notes.into_iter().filter(|(flag, _)| flag.load(Ordering::Relaxed)).map(|(_, note)| note.to_owned())
+    }
+}
+
+/// The tags must be the ones made, from `start` on; a registry that ignores `n` and `last` answers all.
+fn check(mut received: Vec<String>, start: u64, wanted: u64, all: u64, seen: &Seen) -> Result<()> {
+    let ignored = received.len() as u64 == all && all != wanted;
+    let (start, wanted) = if ignored { (0, all) } else { (start, wanted) };
+    if received.len() as u64 != wanted {
+        return Err(Mismatch(format!("{} tags instead of {wanted}", received.len())).into());
+    }
+    if !received.is_sorted() {
+        seen.unordered.store(true, Ordering::Relaxed);
+        received.sort_unstable();
+    }
+    match received.iter().zip(start..).find(|(tag, index)| **tag != fixture::tag(*index)) {
+        Some((tag, index)) => Err(Mismatch(format!("tag {tag} where {} belongs", fixture::tag(index))).into()),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_tag_is_a_mismatch_and_a_misplaced_one_is_noted() {
+        let seen = Seen::default();
+        let mut tags: Vec<String> = (10..20).map(fixture::tag).collect();
+        check(tags.clone(), 10, 10, 50, &seen).expect("complete and in order");
+        assert_eq!(seen.notes().count(), 0);
+        assert!(check(tags.clone(), 11, 10, 50, &seen).is_err());
+        assert!(check(tags[1..].to_vec(), 10, 10, 50, &seen).is_err());
+        tags.swap(0, 9);
+        check(tags, 10, 10, 50, &seen).expect("complete");
+        assert_eq!(seen.notes().count(), 1);
+    }
+}
