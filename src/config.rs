@@ -208,8 +208,8 @@ pub(crate) struct AuditConfig {
 /// HTTPS on the client port.
 #[derive(Clone, Debug, PartialEq, clap::Args, Serialize)]
 pub(crate) struct TlsConfig {
-    /// Whether clients use HTTPS; default: true, or false if `listen` is a loopback address and `tls.cert` is not set. Use false
-    /// behind a proxy that terminates TLS
+    /// Whether clients use HTTPS; default: true, or false if `listen` is a loopback address, where `tls.cert` then has no
+    /// effect. Use false behind a proxy that terminates TLS
     #[arg(id = "tls.enabled", long = "tls-enabled", value_name = "BOOL", action = clap::ArgAction::Set)]
     pub(crate) enabled: bool,
 
@@ -443,8 +443,7 @@ fn computed_defaults(
     let host = if given.has("peer_advertise") { [0; 4] } else { host };
     let peer_listen = address("peer_listen").unwrap_or_else(|| SocketAddr::from((host, 7000)));
     let data_dir = explicit.get_one::<PathBuf>("data_dir").expect("has a default");
-    let is_tls =
-        explicit.get_one::<bool>("tls.enabled").copied().unwrap_or(given.has("tls.cert") || !listen.ip().is_loopback());
+    let is_tls = explicit.get_one::<bool>("tls.enabled").copied().unwrap_or(!listen.ip().is_loopback());
     let scheme = if is_tls { "https" } else { "http" };
     let url = format!("{scheme}://{}", values::reachable(listen));
     let mut defaults = vec![

@@ -18,6 +18,7 @@ mod node;
 mod oci;
 mod pages;
 mod peers;
+mod pem;
 mod ports;
 #[cfg(any(fuzzing, test))]
 pub mod properties;

@@ -1,6 +1,6 @@
 //! One node: starts storage → raft → services → HTTP, and stops them in the opposite order.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,9 @@ const SERVE_ALONE_AFTER: Duration = Duration::from_secs(30);
 
 /// How long Kubernetes may take to mount a Secret that exists. It only mounts a new one when it starts a container.
 const MOUNTED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How often to check whether the log and the state still work. If not, every request fails.
+const STORAGE_CHECKED_EVERY: Duration = Duration::from_millis(100);
 
 /// How often to check whether something else fills the disk.
 const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
@@ -124,6 +127,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let blobs = Blobs::new(consensus.clone(), disk, config.clone(), &dialer)?;
     let readiness = Readiness::default();
     tokio::spawn(hold_reserve(config.data_dir.clone(), readiness.stopping()));
+    tokio::spawn(documents::stored::report(consensus.clone()));
     tokio::spawn(recovery::withdraw_once_healthy(consensus.clone(), config.data_dir.clone(), readiness.stopping()));
     let (uploads, upkeep) = (Uploads::new(blobs.clone()), Upkeep::new(blobs, installation.clone()));
     let oci = web::Data::new(Oci::new(uploads.clone(), upkeep.pulls().clone()));
@@ -188,7 +192,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let background = tokio::spawn(starting);
     let secret = tokio::spawn(secret.follow(consensus.clone()));
 
-    let ended = wait(&consensus).await;
+    let ended = wait(&consensus).await.map_err(|problem| with_remedy(problem, &config));
     tracing::info!("stopping");
     if let Some(installation) = installation.filter(|_| ended.is_ok()) {
         wait_for_others(&consensus, &installation, config.shutdown_timeout).await;
@@ -234,13 +238,19 @@ fn with_remedy(problem: anyhow::Error, config: &Config) -> anyhow::Error {
         _ => problem.downcast_ref(),
     };
     match cause {
-        Some(Corrupt { .. } | Sled { .. } | TailLost { .. }) => problem.context(format!(
-            "cannot use the data in {}. If the disk is healthy and other nodes have a quorum, copy everything from them: \
-             flotilla node rebuild",
-            config.data_dir.display()
-        )),
+        Some(Corrupt { .. } | Sled { .. } | TailLost { .. }) => problem.context(remedy(&config.data_dir)),
         _ => problem,
     }
+}
+
+/// What to do if the log or the state in a data directory is damaged.
+pub(crate) fn remedy(data_dir: &Path) -> String {
+    format!(
+        "cannot use the data in {0}. If the disk is healthy and other nodes have a quorum, run `flotilla node rebuild \
+         --data-dir {0} --url URL --yes` with the URL of one of them, and restart this node: it copies everything from \
+         there. Otherwise, restore a backup",
+        data_dir.display()
+    )
 }
 
 /// Reserves disk space for the log and the state until the node stops.
@@ -365,6 +375,17 @@ async fn start(
     }
 }
 
+/// Returns the first error of the log or the state: of any read or write, or a damaged row.
+async fn storage_failed(consensus: &Consensus) -> StorageError {
+    let mut ticks = tokio::time::interval(STORAGE_CHECKED_EVERY);
+    loop {
+        ticks.tick().await;
+        if let Err(problem) = consensus.storage_busy_for() {
+            return problem;
+        }
+    }
+}
+
 /// Waits for a signal, or for the node to stop by itself.
 async fn wait(consensus: &Consensus) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
@@ -372,7 +393,12 @@ async fn wait(consensus: &Consensus) -> anyhow::Result<()> {
     tokio::select! {
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
-        reason = consensus.stopped() => Err(anyhow::Error::new(reason).context("the node cannot continue")),
+        problem = storage_failed(consensus) => Err(problem.into()),
+        reason = consensus.stopped() => {
+            // If storage is the reason, openraft only has a text.
+            consensus.storage_busy_for()?;
+            Err(anyhow::Error::new(reason).context("the node cannot continue"))
+        }
     }
 }
 

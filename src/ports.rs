@@ -175,6 +175,7 @@ pub(crate) fn serve_clients(listener: TcpListener, parts: &Parts) -> anyhow::Res
         parts.audit.clone(),
         parts.requests.clone(),
         &parts.config,
+        parts.client_identity.clone(),
     ));
     let feed = Feed::start(parts.consensus.clone(), parts.readiness.stopping());
     let served = Served {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
 
 use crate::client::{Client, Pushed, Way};
 use crate::cluster::{Cluster, Options, binary};
@@ -88,7 +87,7 @@ pub async fn has_voters(cluster: &Cluster, asked: usize, members: usize, wanted:
     .await
 }
 
-/// All tags and manifests of a registry, without revisions.
+/// All tags and manifests of a registry, without revisions and times.
 ///
 /// # Errors
 /// A node refuses, or its answer has another form.
@@ -96,9 +95,13 @@ pub async fn stored(client: &Client) -> Result<BTreeSet<String>> {
     let (mut all, mut next) = (BTreeSet::new(), Some("/api/v1/images".to_owned()));
     while let Some(path) = next {
         let page = client.get(&path).await?.expect(&[200])?;
-        let rows = page.json();
+        let mut rows = page.json();
         for kind in ["tags", "manifests"] {
-            all.extend(rows[kind].as_array().context("a list")?.iter().map(Value::to_string));
+            for row in rows[kind].as_array_mut().context("a list")? {
+                let fields = row.as_object_mut().context("an object")?;
+                fields.retain(|name, _| !["revision", "pushed"].contains(&name.as_str()));
+                all.insert(row.to_string());
+            }
         }
         next = page.header("link").and_then(|link| Some(link.strip_prefix('<')?.split_once('>')?.0.to_owned()));
     }

@@ -21,6 +21,7 @@ pub mod history;
 pub mod image;
 pub mod kubernetes;
 pub mod nemesis;
+pub mod offered;
 pub mod pods;
 pub mod ports;
 pub mod process;

@@ -1,5 +1,6 @@
 //! The interface for `src/`: propose, read, change the membership.
 
+mod confirmed;
 mod contradiction;
 mod errors;
 mod forwarding;
@@ -24,12 +25,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use flotilla_storage::{MetadataStore, StorageError};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, broadcast};
 
+pub(crate) use self::confirmed::Confirmed;
 pub use self::removal::{Removal, RemoveError};
 pub use self::replacement::replaced_by;
 pub use crate::network::BlobCounts;
@@ -106,6 +108,7 @@ struct Inner {
     log: RaftLog,
     watches: Watches,
     liveness: Liveness,
+    confirmed: Confirmed,
     client: PeerClient,
     /// `None` once this node is stopping.
     queues: RwLock<Option<Queues>>,
@@ -151,25 +154,34 @@ impl Consensus {
         let client = PeerClient::new(dialer)?;
         let registry = Registry::new(metadata.clone());
         let cluster = registry.cluster_id()?.or(options.cluster_id);
-        let network = Network { client: client.clone(), counters: watches.counters.clone() };
+        let confirmed = Confirmed::default();
+        let network =
+            Network { client: client.clone(), counters: watches.counters.clone(), confirmed: confirmed.clone() };
         let config =
             Arc::new(options.raft_config().validate().map_err(|problem| StartError::Raft(problem.to_string()))?);
         let raft = Raft::new(options.node_id, config, network, log.clone(), state).await.map_err(|problem| {
             // openraft has replayed the log. Its own error is only a text.
-            match watches.incompatible.get() {
-                Some(problem) => StartError::Storage(problem.clone()),
+            let failed = || log.busy_for().and_then(|_| metadata.busy_for()).err();
+            match watches.incompatible.get().cloned().or_else(failed) {
+                Some(problem) => StartError::Storage(problem),
                 None => StartError::Raft(problem.to_string()),
             }
         })?;
         if last_index > 0 {
             let own_id = options.node_id;
-            let own = raft.with_raft_state(move |state| state.membership_state.effective().get_node(&own_id).cloned());
-            let own = own.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
-            let checked = recognition::check(&options, &client, cluster, own.as_ref());
-            checked.await.map_err(StartError::NotRecognised)?;
+            let known = raft.with_raft_state(move |state| {
+                let members = state.membership_state.effective();
+                let others = members.nodes().filter(|(id, _)| **id != own_id);
+                let others: Vec<_> = others.map(|(id, other)| (*id, other.peer_address.clone())).collect();
+                (members.get_node(&own_id).cloned(), others, state.log_ids.last().map_or(0, |last| last.index))
+            });
+            let (own, others, last) = known.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
+            let recognised = recognition::check(&options, &client, cluster, own.as_ref());
+            let (recognised, complete) = join(recognised, confirmed::check(&client, own_id, &others, last)).await;
+            recognised.and(complete).map_err(StartError::NotRecognised)?;
         }
         raft.runtime_config().elect(true);
-        let liveness = Liveness::new(options.node_id);
+        let liveness = Liveness::new(options.node_id, confirmed.clone());
         tokio::spawn(liveness.clone().run(PeerClient::new(dialer)?, watches.progress.clone()));
         let inner = Inner {
             options,
@@ -179,6 +191,7 @@ impl Consensus {
             log,
             watches,
             liveness,
+            confirmed,
             client,
             queues: RwLock::new(None),
             receiving: Mutex::default(),
@@ -190,6 +203,7 @@ impl Consensus {
         *consensus.inner.queues.write() = Some(consensus.queues());
         tokio::spawn(consensus.clone().build_snapshots());
         tokio::spawn(consensus.clone().compare_states());
+        tokio::spawn(consensus.clone().watch_log());
         tokio::spawn(consensus.clone().keep_voters(consensus.inner.options.voters_max));
         Ok(consensus)
     }
@@ -504,6 +518,8 @@ impl Consensus {
     /// Stops the Raft group on this node.
     pub async fn shutdown(&self) {
         *self.inner.queues.write() = None;
+        // The disk may be replaced by an older copy before the next start.
+        self.report_log().await;
         if let Err(problem) = self.inner.raft.shutdown().await {
             tracing::warn!(error = %problem, "raft did not stop cleanly");
         }

@@ -7,6 +7,7 @@ mod past;
 mod pulls;
 mod replicas;
 mod sizes;
+mod verify;
 
 use std::ops::ControlFlow;
 
@@ -32,7 +33,7 @@ pub struct FileBlobs {
     pub next: Option<Digest>,
 }
 
-/// How many times a row is read before it counts as damaged.
+/// How many times a row that looks damaged is read again, if others are written in the meantime.
 const READS: usize = 4;
 
 /// How many referrers one scan reads.
@@ -53,16 +54,21 @@ impl Registry {
         Self { store }
     }
 
-    /// The parts of a long row are read one after the other. If apply replaces the row in the meantime, it is read
-    /// again.
+    /// The parts of a long row are read one after the other. If apply replaces the row in the meantime, it looks damaged.
+    /// It only is if nothing was written while it was read.
     fn row<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
-        for _ in 1..READS {
-            match self.row_once(key) {
-                Err(StorageError::Corrupt { .. }) => {}
-                read => return read,
+        let mut read = self.row_once(key);
+        for _ in 0..READS {
+            if !matches!(read, Err(StorageError::Corrupt { .. })) {
+                break;
+            }
+            let before = self.store.batches();
+            read = self.row_once(key);
+            if self.store.batches() == before {
+                return self.sound(read);
             }
         }
-        self.row_once(key)
+        read
     }
 
     fn row_once<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
@@ -75,8 +81,23 @@ impl Registry {
     fn scanned<T: serde::de::DeserializeOwned>(&self, key: &[u8], stored: &[u8]) -> Result<Option<T>, StorageError> {
         match wire::is_kind(Kind::LongRow, stored) {
             true => self.row(key),
-            false => wire::decode(Kind::Row, stored).map(Some),
+            false => self.decoded(stored).map(Some),
         }
+    }
+
+    /// Decodes the complete value of a row.
+    fn decoded<T: serde::de::DeserializeOwned>(&self, stored: &[u8]) -> Result<T, StorageError> {
+        self.sound(wire::decode(Kind::Row, stored))
+    }
+
+    /// Passes on what was read. If it is damaged, closes the state, so that the node stops: all further answers might be
+    /// wrong.
+    fn sound<T>(&self, read: Result<T, StorageError>) -> Result<T, StorageError> {
+        read.inspect_err(|problem| {
+            if matches!(problem, StorageError::Corrupt { .. }) {
+                self.store.close(problem);
+            }
+        })
     }
 
     /// The cluster's id; `None` before the cluster exists.
@@ -178,9 +199,8 @@ impl Registry {
         let prefix = keys::tags(repository);
         let after = after.map(|tag| keys::tag(repository, tag));
         let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
-        let parsed = |(key, stored): &(Vec<u8>, Vec<u8>)| {
-            Ok((keys::text_after(key, prefix.len())?, wire::decode(Kind::Row, stored)?))
-        };
+        let parsed =
+            |(key, stored): &(Vec<u8>, Vec<u8>)| Ok((keys::text_after(key, prefix.len())?, self.decoded(stored)?));
         rows.iter().map(parsed).collect()
     }
 
@@ -256,7 +276,7 @@ impl Registry {
         let blob = |(key, value): &(Vec<u8>, Vec<u8>)| {
             let digest = Digest::from_key(&key[prefix.len()..]);
             let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a file".into() })?;
-            Ok((digest, wire::decode(Kind::Row, value)?))
+            Ok((digest, self.decoded(value)?))
         };
         let blobs: Vec<(Digest, u64)> = rows.iter().map(blob).collect::<Result<_, StorageError>>()?;
         let next = blobs.last().map(|(digest, _)| *digest).filter(|_| rows.len() == limit);

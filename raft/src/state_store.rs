@@ -29,6 +29,7 @@ use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::wire::forms::{LogIdForm, StoredMembershipForm};
 use crate::wire::{self, Kind};
 use apply::{Derived, Worker};
+pub(crate) use checksum::Checksum;
 use checksum::Checksums;
 use snapshot::{Builder, Copy, Snapshot};
 
@@ -142,6 +143,7 @@ impl StateStore {
         let store = MetadataStore::open(dir)?;
         levels.check(stored_level(|key| store.get(key))?)?;
         let applied = Applied::load(|key| store.get(key))?;
+        Checksum::verify(&store)?;
         let (progress, progress_seen) = watch::channel(progress_of(&applied, &store)?);
         let (blobs, _) = broadcast::channel(4096);
         let (jobs, queue) = mpsc::channel(JOBS);
@@ -190,11 +192,19 @@ impl StateStore {
         Ok((state, store, watches))
     }
 
+    /// Closes the state if the problem is damaged data, so that the node reports it as such. openraft passes errors on as
+    /// texts.
+    fn noted(&self, problem: StorageError) -> StorageError {
+        if matches!(problem, StorageError::Corrupt { .. }) {
+            self.store.close(&problem);
+        }
+        self.incompatible.noted(problem)
+    }
+
     async fn apply_chunk(&mut self, work: Vec<Work>) -> Result<(), io::Error> {
         let (done, waits) = oneshot::channel();
         self.jobs.send(Job::Apply(work, self.applied.clone(), done)).await.map_err(|_| StorageError::Closed)?;
-        self.applied =
-            waits.await.map_err(|_| StorageError::Closed)?.map_err(|problem| self.incompatible.noted(problem))?;
+        self.applied = waits.await.map_err(|_| StorageError::Closed)?.map_err(|problem| self.noted(problem))?;
         Ok(())
     }
 }
@@ -292,8 +302,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             let progress = progress_of(&applied, &store)?;
             Ok::<_, StorageError>((applied, progress))
         });
-        let (applied, progress) =
-            installed.await.map_err(io::Error::other)?.map_err(|problem| self.incompatible.noted(problem))?;
+        let (applied, progress) = installed.await.map_err(io::Error::other)?.map_err(|problem| self.noted(problem))?;
         if applied.log_id != meta.last_log_id {
             return Err(StorageError::Corrupt {
                 what: format!(

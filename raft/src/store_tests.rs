@@ -42,7 +42,7 @@ fn log_id(index: u64) -> LogId {
     LogId::new(openraft::vote::RaftLeaderId::new(1, 1), index)
 }
 
-fn link(index: u64) -> Entry {
+pub(crate) fn link(index: u64) -> Entry {
     let content = format!("blob {index}");
     let command = Command::LinkBlob {
         repository: format!("r{}", index % 7).parse().expect("a name"),
@@ -60,7 +60,7 @@ fn link(index: u64) -> Entry {
     Entry { log_id: log_id(index), payload: EntryPayload::Normal(Arc::new(proposal)) }
 }
 
-fn manifest(index: u64) -> Entry {
+pub(crate) fn manifest(index: u64) -> Entry {
     let content = format!("manifest {index}");
     let Entry { log_id, payload } = link(index);
     let EntryPayload::Normal(proposal) = payload else { panic!("a proposal") };
@@ -95,13 +95,13 @@ fn large_manifest(index: u64, command: fn(Box<ManifestPut>) -> Command) -> Entry
     Entry { log_id, payload: EntryPayload::Normal(Arc::new(Proposal { command, ..(*proposal).clone() })) }
 }
 
-fn founding() -> Entry {
+pub(crate) fn founding() -> Entry {
     let nodes = BTreeMap::from([(1, NodeRecord::default()), (2, NodeRecord::default())]);
     let membership = Membership::new(vec![[1, 2].into()], nodes).expect("a membership");
     Entry { log_id: log_id(0), payload: EntryPayload::Membership(membership) }
 }
 
-async fn apply(state: &mut StateStore, entries: impl IntoIterator<Item = Entry>) {
+pub(crate) async fn apply(state: &mut StateStore, entries: impl IntoIterator<Item = Entry>) {
     let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
     state.apply(stream::iter(entries)).await.expect("applied");
 }

@@ -9,11 +9,13 @@ use flotilla_raft::{DocumentName, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
-use super::{ADMINS, OPERATOR};
+use super::token::Claims;
+use super::{ADMINS, LoginError, OPERATOR};
 use crate::documents::access::{ANONYMOUS, AccessRules, Permission};
 use crate::documents::account::{Robot, User};
 use crate::documents::issuer::Issuer;
 use crate::kubernetes::ServiceAccount;
+use crate::peers::Secret;
 
 /// The kinds of documents that are read here.
 pub(super) const KINDS: [&str; 4] = ["access", "user", "robot", "issuer"];
@@ -143,6 +145,36 @@ impl Accounts {
         Ok(())
     }
 
+    /// What a client can log in with: the hash of its password or of each token, or what its issuer's document says about
+    /// it. With the time when it expires, since the Unix epoch.
+    pub(super) fn credentials(&self, client: &str, groups: &[String]) -> Vec<(Vec<u8>, Option<Duration>)> {
+        let name = client.strip_prefix("user:").unwrap_or_default();
+        if let Some(hash) = self.passwords.get(name) {
+            return vec![(hash.clone().into_bytes(), None)];
+        }
+        if let Some((_, issuer)) = self.issuer(client) {
+            return vec![(issuer.terms(groups).into_bytes(), None)];
+        }
+        let tokens = self.tokens.iter().filter(|(_, (robot, _))| &*robot.name == client);
+        tokens.map(|(hash, (_, expires))| (hash.to_vec(), *expires)).collect()
+    }
+
+    /// When the password or token expires that a client had exchanged for this access token; `None` if never.
+    ///
+    /// # Errors
+    /// It is no longer accepted: the account was deleted, or has other credentials now.
+    pub(super) fn expiry(&self, claims: &Claims, secret: &Secret) -> Result<Option<Duration>, LoginError> {
+        let who = &claims.who;
+        if claims.source.is_some() {
+            let mut credentials = self.credentials(who, &claims.groups).into_iter();
+            let found = credentials.find(|(credential, _)| claims.is_from(credential, secret));
+            return found.map(|(_, expires)| expires).ok_or(LoginError::InvalidToken);
+        }
+        let revision = self.account(who).map(|account| account.revision).or_else(|| self.issuer_revision(who));
+        let is_unchanged = who.is_empty() || revision == Some(claims.credential);
+        if is_unchanged { Ok(None) } else { Err(LoginError::InvalidToken) }
+    }
+
     /// An account that has a document.
     pub(super) fn account(&self, name: &str) -> Option<&Account> {
         self.known.get(name)
@@ -159,8 +191,13 @@ impl Accounts {
         if client.starts_with("serviceaccount:") {
             return Some(0);
         }
+        self.issuer(client).map(|(revision, _)| *revision)
+    }
+
+    /// The issuer that gave a client its name, with the revision of its document.
+    fn issuer(&self, client: &str) -> Option<&(u64, Issuer)> {
         let (issuer, _) = client.strip_prefix("user:")?.split_once('/')?;
-        self.issuers.iter().find(|(_, known)| known.name == issuer).map(|(revision, _)| *revision)
+        self.issuers.iter().find(|(_, known)| known.name == issuer)
     }
 
     /// Why an account may do something.
@@ -230,6 +267,18 @@ rules:
         assert_eq!(reason(OPERATOR, Permission::Admin, "any"), Some(Reason::Operator));
         assert_eq!(reason("user:nobody", Permission::Push, "payments/a"), None);
         assert_eq!(&*accounts.tokens[&[10; 32]].0.name, "robot:ci");
+    }
+
+    #[test]
+    fn each_kind_of_client_has_credentials() {
+        let accounts = accounts();
+        let of = |client: &str| accounts.credentials(client, &[]).into_iter().map(|(hash, _)| hash).collect::<Vec<_>>();
+        assert_eq!(of("robot:ci"), [[10; 32]]);
+        assert!(of("user:bob")[0].starts_with(b"$argon2id$"));
+        assert_eq!(of("user:corp/eve").len(), 1);
+        for client in ["", "robot:bob", "user:ci", "user:other/eve", "serviceaccount:prod/a"] {
+            assert!(of(client).is_empty(), "{client}");
+        }
     }
 
     #[test]

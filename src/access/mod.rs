@@ -140,6 +140,8 @@ pub(crate) struct Client {
     scopes: Option<Arc<Scopes>>,
     /// When its token expires, in milliseconds since the Unix epoch.
     expires_ms: Option<u64>,
+    /// What it logged in with, as [`Accounts::credentials`] lists it.
+    credential: Option<Vec<u8>>,
 }
 
 /// The answer of [`Access::explain`].
@@ -234,7 +236,8 @@ impl Access {
     ) -> Result<Arc<Client>, LoginError> {
         if !self.0.is_required {
             let (identity, login) = (Arc::default(), Login::None);
-            return Ok(Arc::new(Client { identity, login, accounts: None, scopes: None, expires_ms: None }));
+            let client = Client { identity, login, accounts: None, scopes: None, expires_ms: None, credential: None };
+            return Ok(Arc::new(client));
         }
         let accounts = self.accounts().await?;
         let Some(authorization) = authorization else { return Ok(Client::named("", Login::None, accounts).into()) };
@@ -281,7 +284,7 @@ impl Access {
                 }
                 let expires_ms = expires.map(|expires| expires.as_millis() as u64);
                 let client = Client::new(robot.clone(), Login::RobotToken, accounts.clone());
-                return Ok(Arc::new(Client { expires_ms, ..client }));
+                return Ok(Arc::new(Client { expires_ms, credential: Some(hash.to_vec()), ..client }));
             }
             return failed(LoginError::WrongPassword);
         }
@@ -302,31 +305,35 @@ impl Access {
                 Err(error @ LoginError::Unavailable(_)) => return Err(error),
                 Err(error) => return failed(error),
             };
+            // ServiceAccounts have none.
+            let credential = accounts.credentials(&verified.name, &verified.groups).pop().map(|(terms, _)| terms);
             let identity = Arc::new(Identity::new(&verified.name, verified.groups));
-            return Ok(Client::new(identity, Login::IdToken, accounts.clone()).into());
+            let client = Client::new(identity, Login::IdToken, accounts.clone());
+            return Ok(Arc::new(Client { credential, ..client }));
         }
-        passwords.verify(address, name, password, accounts.passwords.get(name).cloned()).await?;
-        Ok(Client::named(&format!("user:{name}"), Login::Password, accounts).into())
+        let hash = accounts.passwords.get(name).cloned();
+        passwords.verify(address, name, password, hash.clone()).await?;
+        let client = Client::named(&format!("user:{name}"), Login::Password, accounts);
+        Ok(Arc::new(Client { credential: hash.map(String::into_bytes), ..client }))
     }
 
     /// Identifies the bearer of an access token.
     fn verify(&self, token: &str, secret: &Secret, accounts: Arc<Accounts>) -> Result<Client, LoginError> {
-        let claims = Claims::verify(token, secret, accounts.cluster, self.0.consensus.now_ms());
-        let Claims { who, groups, credential, issued_ms, scopes, .. } = claims.ok_or(LoginError::InvalidToken)?;
-        if who == OPERATOR {
+        let now_ms = self.0.consensus.now_ms();
+        let claims = Claims::verify(token, secret, accounts.cluster, now_ms).ok_or(LoginError::InvalidToken)?;
+        if claims.who == OPERATOR {
             return Ok(Client::named(OPERATOR, Login::Secret, accounts));
         }
-        // The account may have been deleted, or its password changed.
-        let identity = match accounts.account(&who) {
-            Some(account) if account.revision == credential => account.identity.clone(),
-            None if who.is_empty() || accounts.issuer_revision(&who) == Some(credential) => {
-                Arc::new(Identity::new(&who, groups))
-            }
-            _ => return Err(LoginError::InvalidToken),
+        let expires = accounts.expiry(&claims, secret)?;
+        let expires_ms = claims.issued_ms.saturating_add(LIFETIME_MS + SKEW_MS);
+        let expires_ms = expires.map_or(expires_ms, |expires| expires_ms.min(expires.as_millis() as u64));
+        let identity = match accounts.account(&claims.who) {
+            Some(account) => account.identity.clone(),
+            None => Arc::new(Identity::new(&claims.who, claims.groups)),
         };
-        let expires_ms = Some(issued_ms.saturating_add(LIFETIME_MS + SKEW_MS));
         let client = Client::new(identity, Login::AccessToken, accounts);
-        Ok(Client { scopes: Some(Arc::new(scopes)), expires_ms, ..client })
+        let client = Client { scopes: Some(Arc::new(claims.scopes)), expires_ms: Some(expires_ms), ..client };
+        if client.is_valid(self) { Ok(client) } else { Err(LoginError::InvalidToken) }
     }
 
     /// Issues an access token for a client that has just logged in, or for an anonymous one. Returns the time as well,
@@ -352,8 +359,10 @@ impl Access {
         // The tokens of issuers often only live for minutes, which is too short for a large push.
         let issued_ms =
             client.expires_ms.map_or(now_ms, |expires_ms| now_ms.min(expires_ms.saturating_sub(LIFETIME_MS)));
-        let claims = Claims { cluster: self.cluster()?, who: name.to_string(), groups, credential, issued_ms, scopes };
-        Ok((claims.sign(&self.0.secret.get()), issued_ms))
+        let (cluster, who, secret) = (self.cluster()?, name.to_string(), self.0.secret.get());
+        let source = client.credential.as_ref().map(|credential| token::source(credential, &secret));
+        let claims = Claims { cluster, who, groups, credential, source, issued_ms, scopes };
+        Ok((claims.sign(&secret), issued_ms))
     }
 
     /// Why a role in Kubernetes lets a client do something. `None` if none does, or if the client has no ServiceAccount.
@@ -440,7 +449,7 @@ impl Access {
 
 impl Client {
     fn new(identity: Arc<Identity>, login: Login, accounts: Arc<Accounts>) -> Self {
-        Self { identity, login, accounts: Some(accounts), scopes: None, expires_ms: None }
+        Self { identity, login, accounts: Some(accounts), scopes: None, expires_ms: None, credential: None }
     }
 
     /// The client with this name, with the groups of its account if it has one.

@@ -125,7 +125,8 @@ impl Passwords {
         hash: Option<String>,
     ) -> Result<(), LoginError> {
         let fingerprint = self.fingerprint(address, account, hash.as_deref().unwrap_or_default(), password);
-        if self.0.right.get(&fingerprint).is_some_and(|at| at.elapsed() < REMEMBERED) {
+        let was_right = || self.0.right.get(&fingerprint).is_some_and(|at| at.elapsed() < REMEMBERED);
+        if was_right() {
             return Ok(());
         }
         if self.0.wrong.get(&fingerprint).is_some_and(|at| at.elapsed() < FORGOTTEN) {
@@ -141,6 +142,10 @@ impl Passwords {
                 break (turn, before);
             }
         };
+        // Clients often send several requests at once, and the first one has just verified their password.
+        if was_right() {
+            return Ok(());
+        }
         // Others may have failed in the meantime.
         self.check_failures(address, account)?;
         let (this, account, password) = (self.clone(), account.to_owned(), password.to_owned());

@@ -118,8 +118,12 @@ pub(super) struct Claims {
     /// The groups that an issuer gave it. Those of accounts are in their documents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) groups: Vec<String>,
-    /// The revision of the account or the issuer.
+    /// The revision of the account or the issuer. Release 0.11 refuses the token once this has changed.
     pub(super) credential: u64,
+    /// What the client had logged in with, as [`source`] signs it. Missing in tokens of release 0.11, and for anonymous
+    /// clients and ServiceAccounts, which have no document.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) source: Option<String>,
     /// When it was issued, in milliseconds since the Unix epoch.
     pub(super) issued_ms: u64,
     pub(super) scopes: Scopes,
@@ -155,13 +159,30 @@ impl Claims {
         let is_valid = parsed.cluster == cluster && now_ms <= parsed.issued_ms.saturating_add(lifetime_ms + SKEW_MS);
         is_valid.then_some(parsed)
     }
+
+    /// Whether this is what the client had logged in with.
+    pub(super) fn is_from(&self, credential: &[u8], secret: &Secret) -> bool {
+        let tag = self.source.as_ref().and_then(|source| URL_SAFE_NO_PAD.decode(source).ok());
+        tag.is_some_and(|tag| secret.verify(Purpose::Tokens, &source_message(credential), &tag))
+    }
+}
+
+/// Names a credential in an access token. A signature and not a hash, because clients can read it: with the hash of a
+/// password hash, they could try passwords offline.
+pub(super) fn source(credential: &[u8], secret: &Secret) -> String {
+    URL_SAFE_NO_PAD.encode(secret.sign(Purpose::Tokens, &source_message(credential)))
+}
+
+/// This is no JSON, so its signature never makes an access token.
+fn source_message(credential: &[u8]) -> Vec<u8> {
+    [b"credential:", credential].concat()
 }
 
 /// A token that proves to the nodes of a cluster that its sender has the cluster secret.
 pub(crate) fn operator_proof(secret: &Secret, cluster: Uuid, now_ms: u64) -> String {
     let who = OPERATOR.to_owned();
-    Claims { cluster, who, groups: Vec::new(), credential: 0, issued_ms: now_ms, scopes: Scopes::default() }
-        .sign(secret)
+    let (groups, scopes) = (Vec::new(), Scopes::default());
+    Claims { cluster, who, groups, credential: 0, source: None, issued_ms: now_ms, scopes }.sign(secret)
 }
 
 /// A new token for a robot, and its hash in hexadecimal.
@@ -188,7 +209,8 @@ mod tests {
     fn claims(who: &str) -> Claims {
         let scopes = Scopes::parse(["repository:a:pull"].into_iter());
         let cluster = Uuid::from_u128(1);
-        Claims { cluster, who: who.into(), groups: Vec::new(), credential: 7, issued_ms: 10_000_000, scopes }
+        let (groups, issued_ms) = (Vec::new(), 10_000_000);
+        Claims { cluster, who: who.into(), groups, credential: 7, source: None, issued_ms, scopes }
     }
 
     #[test]
@@ -218,6 +240,27 @@ mod tests {
         let (_, tag) = token.split_once('.').expect("two parts");
         let changed = serde_json::to_vec(&claims("user:admin")).expect("JSON");
         assert!(verify(&format!("{}.{tag}", URL_SAFE_NO_PAD.encode(changed)), cluster, now).is_none(), "changed");
+    }
+
+    /// During an upgrade, clients send each token to nodes of both releases.
+    #[test]
+    fn nodes_of_release_0_11_and_this_one_read_each_others_tokens() {
+        let former = r#"{"cluster":"00000000-0000-0000-0000-000000000001","who":"user:alice","credential":7,"issued_ms":10000000,"scopes":{"catalog":false,"repositories":{"a":["pull"]}}}"#;
+        assert_eq!(serde_json::from_str::<Claims>(former).expect("readable"), claims("user:alice"));
+        // They ignore fields that they do not know, and need all others.
+        let claims = Claims { source: Some(source(b"hash", &secret())), ..claims("user:alice") };
+        let mut written = serde_json::to_value(claims).expect("JSON");
+        assert!(written.as_object_mut().and_then(|fields| fields.remove("source")).is_some());
+        assert_eq!(written, serde_json::from_str::<serde_json::Value>(former).expect("JSON"));
+    }
+
+    #[test]
+    fn a_token_knows_what_its_client_had_logged_in_with() {
+        let secret = secret();
+        let claims = Claims { source: Some(source(b"first", &secret)), ..claims("robot:ci") };
+        assert!(claims.is_from(b"first", &secret));
+        assert!(!claims.is_from(b"second", &secret) && !claims.is_from(b"first", &super::tests::secret()));
+        assert!(!self::claims("robot:ci").is_from(b"", &secret), "a token of release 0.11");
     }
 
     /// C30

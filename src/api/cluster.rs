@@ -119,6 +119,7 @@ fn node(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_i
         role,
         waits_for: consensus.waits_for(member),
         reachable: pong.is_some(),
+        outdated_disk: consensus.has_lost_log(member.id),
         version: pong.as_ref().map(|pong| pong.version.clone()),
         applied_index: pong.as_ref().map(|pong| pong.applied_index),
         lag: pong.as_ref().map(|pong| commit_index.saturating_sub(pong.applied_index)),

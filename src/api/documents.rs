@@ -13,7 +13,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use super::propose;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
-use crate::documents::{self, CHANGE_MAX, Document, parse_all};
+use crate::documents::{self, CHANGE_MAX, Document, parse_all, parse_stored};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking};
 use crate::http::freshness::Freshness;
@@ -23,7 +23,7 @@ use crate::oci::{Oci, past};
 use crate::timestamp::rfc3339;
 
 /// The maximum size of the body of a rollback, in bytes.
-const ROLLBACK_MAX: u64 = 4096;
+pub(super) const ROLLBACK_MAX: u64 = 4096;
 
 /// Registers the routes. The app data must contain [`Oci`].
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
@@ -118,6 +118,8 @@ async fn list_documents(oci: web::Data<Oci>, request: HttpRequest) -> Result<Htt
     params(
         ("if-match" = Option<String>, Header, description = "Only change the documents if each has this `ETag`"),
         ("if-none-match" = Option<String>, Header, description = "`*`: only if none of the documents exists"),
+        ("restore" = Option<bool>, Query,
+            description = "The documents come from a backup: accept patterns that match nothing, as release 0.11 did"),
     ),
     request_body(
         content = String, content_type = "application/yaml",
@@ -139,16 +141,17 @@ async fn put_documents(
     let mut memory = oci.bodies.share();
     let body = read_body(&request, payload, CHANGE_MAX as u64, oci.config.body_timeout, &mut memory).await?;
     let memory = oci.memory_to_read(body.len()).await?;
+    let parse = if query(&request, "restore").is_some_and(|value| value == "true") { parse_stored } else { parse_all };
     let documents = blocking(move || {
         let _memory = memory;
         let text = std::str::from_utf8(&body).map_err(|_| refused("the documents must be UTF-8"))?;
-        match parse_all(text).map_err(refused)? {
+        match parse(text).map_err(refused)? {
             none if none.is_empty() => Err(refused("the body contains no document")),
             documents => Ok(documents),
         }
     })
     .await?;
-    put_all(&oci, documents, expected).await
+    put_all(&oci, documents, expected).await.map(changed)
 }
 
 /// Returns a document as it was written.
@@ -264,19 +267,23 @@ async fn roll_document_back(
     past::come(&oci, revision).await?;
     let missing = || HttpError::not_found(Code::Unsupported, format!("{name} did not exist at revision {revision}"));
     let (_, text) = text_at(&oci, &name, revision).await?.ok_or_else(missing)?;
-    let documents = blocking(move || parse_all(&text).map_err(refused)).await?;
-    put_all(&oci, documents, expected).await
+    let documents = blocking(move || parse_stored(&text).map_err(refused)).await?;
+    put_all(&oci, documents, expected).await.map(changed)
 }
 
 /// Changes documents, and waits until no reachable node uses the former ones: somebody may just have lost a permission.
-async fn change(oci: &Oci, command: Command) -> Result<u64, HttpError> {
+pub(super) async fn change(oci: &Oci, command: Command) -> Result<u64, HttpError> {
     let revision = propose(oci, command).await?;
     oci.consensus.wait_applied_everywhere(revision).await;
     Ok(revision)
 }
 
 /// Applies the documents that differ from the versions in force.
-async fn put_all(oci: &Oci, documents: Vec<Document>, expected: Option<u64>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn put_all(
+    oci: &Oci,
+    documents: Vec<Document>,
+    expected: Option<u64>,
+) -> Result<Vec<ChangedDocument>, HttpError> {
     oci.consensus.read_barrier().await?;
     let (registry, revision) = (oci.consensus.registry().clone(), oci.consensus.applied_index());
     let (mut changes, differing) = blocking(move || {
@@ -306,7 +313,7 @@ async fn put_all(oci: &Oci, documents: Vec<Document>, expected: Option<u64>) -> 
         let differing = changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged);
         differing.for_each(|change| change.revision = revision);
     }
-    Ok(changed(changes))
+    Ok(changes)
 }
 
 fn changed(changes: Vec<ChangedDocument>) -> HttpResponse {
@@ -323,7 +330,7 @@ async fn wanted_revision(oci: &Oci, request: &HttpRequest) -> Result<u64, HttpEr
 }
 
 /// The text that was in force at a revision, with the revision at which it took effect.
-async fn text_at(oci: &Oci, name: &DocumentName, revision: u64) -> Result<Option<(u64, String)>, HttpError> {
+pub(super) async fn text_at(oci: &Oci, name: &DocumentName, revision: u64) -> Result<Option<(u64, String)>, HttpError> {
     let (registry, name) = (oci.consensus.registry().clone(), name.clone());
     let found = blocking(move || registry.document_at(&name, revision)).await?;
     Ok(found.and_then(|(began, version)| Some((began, version.text?))))
@@ -339,10 +346,10 @@ fn listed(document: DocumentName, (revision, version): (u64, DocumentVersion)) -
     ListedVersion { document, revision, time: rfc3339(time_ms), actor, deleted: text.is_none() }
 }
 
-fn unknown(name: &DocumentName) -> HttpError {
+pub(super) fn unknown(name: &DocumentName) -> HttpError {
     HttpError::not_found(Code::Unsupported, format!("there is no document {name}"))
 }
 
-fn refused(reason: impl std::fmt::Display) -> HttpError {
+pub(super) fn refused(reason: impl std::fmt::Display) -> HttpError {
     HttpError::bad_request(Code::Unsupported, reason.to_string())
 }

@@ -21,6 +21,7 @@ use crate::http::request::{client, query};
 use crate::http::revision::answer;
 use crate::oci::extract::encoded;
 use crate::oci::{Oci, manifests, past};
+use crate::timestamp::rfc3339;
 
 /// The maximum number of tags and manifests on a page.
 const ROWS_MAX: usize = 1000;
@@ -52,6 +53,12 @@ pub(crate) struct TagOfImage {
     pub(crate) tag: Tag,
     #[schema(value_type = String)]
     pub(crate) digest: Digest,
+    /// The revision at which it last moved.
+    #[serde(default)]
+    pub(crate) revision: u64,
+    /// When it was last pushed or moved, in RFC 3339 format. Releases before 0.12 do not say it.
+    #[serde(default)]
+    pub(crate) pushed: Option<String>,
 }
 
 /// A manifest of a repository.
@@ -152,6 +159,7 @@ struct Rows {
     params(
         ("revision" = Option<u64>, Query, description = "Default: the current revision"),
         ("repository" = Option<String>, Query, description = "A glob, such as `team/**`"),
+        ("manifests" = Option<bool>, Query, description = "`false` to list only tags"),
         ("after" = Option<String>, Query, description = "Only entries after this one, from a `Link`"),
     ),
     responses(
@@ -165,10 +173,11 @@ pub(super) async fn list_images(oci: web::Data<Oci>, request: HttpRequest) -> Re
     let wanted =
         glob(&pattern).map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let after = query(&request, "after").map(|text| text.parse()).transpose()?;
+    let only_tags = query(&request, "manifests").is_some_and(|wanted| wanted == "false");
     let freshness = oci.catch_up().await?;
     let revision = past::revision(&oci, &request).await?.unwrap_or(oci.consensus.applied_index());
     let (registry, client) = (oci.consensus.registry().clone(), client(&request)?);
-    let rows = blocking(move || read(&registry, revision, after, &wanted, &client)).await?;
+    let rows = blocking(move || read(&registry, revision, after, &wanted, only_tags, &client)).await?;
     past::still_kept(&oci, revision)?;
 
     let mut images = Images { revision, tags: rows.tags, manifests: Vec::with_capacity(rows.manifests.len()) };
@@ -186,7 +195,8 @@ pub(super) async fn list_images(oci: web::Data<Oci>, request: HttpRequest) -> Re
     let mut response = answer(revision, freshness);
     if let Some(next) = rows.next {
         let (pattern, next) = (encoded(&pattern).to_string(), next.to_string());
-        let path = format!("/api/v1/images?revision={revision}&repository={pattern}&after={}", encoded(&next));
+        let what = if only_tags { "&manifests=false" } else { "" };
+        let path = format!("/api/v1/images?revision={revision}&repository={pattern}{what}&after={}", encoded(&next));
         response.insert_header(("link", checked(format_args!("<{path}>; rel=\"next\""))));
     }
     let body = serde_json::to_vec(&images).map_err(|_| HttpError::internal())?;
@@ -199,6 +209,7 @@ fn read(
     revision: u64,
     mut position: Option<Position>,
     wanted: &GlobMatcher,
+    only_tags: bool,
     client: &Client,
 ) -> Result<Rows, StorageError> {
     let mut rows = Rows::default();
@@ -210,10 +221,19 @@ fn read(
                 let tags = registry.tags_at(&repository, revision, after.as_ref(), room)?;
                 let last = tags.last().map(|(tag, _)| tag.clone()).filter(|_| tags.len() == room);
                 room -= tags.len();
-                rows.tags.extend(tags.into_iter().filter_map(|(tag, digest)| {
-                    Some(TagOfImage { repository: repository.clone(), tag, digest: digest? })
-                }));
-                (repository, last.map_or(Within::Manifests(None), |last| Within::Tags(Some(last))))
+                for (tag, digest) in tags {
+                    let Some(digest) = digest else { continue };
+                    let (moved, pushed_ms) = last_push(registry, &repository, &tag, revision)?;
+                    rows.tags.push(TagOfImage {
+                        repository: repository.clone(),
+                        tag,
+                        digest,
+                        revision: moved,
+                        pushed: Some(rfc3339(pushed_ms)),
+                    });
+                }
+                let rest = if only_tags { Within::End } else { Within::Manifests(None) };
+                (repository, last.map_or(rest, |last| Within::Tags(Some(last))))
             }
             Some(Position { repository, within: Within::Manifests(after) }) => {
                 let limit = room.min(MANIFESTS_MAX);
@@ -242,6 +262,21 @@ fn read(
     }
     rows.next = position;
     Ok(rows)
+}
+
+/// When a tag had last moved at a revision, and when it was last pushed, in milliseconds since the Unix epoch.
+fn last_push(
+    registry: &Registry,
+    repository: &RepositoryName,
+    tag: &Tag,
+    revision: u64,
+) -> Result<(u64, u64), StorageError> {
+    // Pushing the same image again is not part of the history.
+    if let Some(current) = registry.tag(repository, tag)?.filter(|current| current.revision <= revision) {
+        return Ok((current.revision, current.time_ms));
+    }
+    let then = registry.tag_at(repository, tag, revision)?;
+    Ok(then.map_or((0, 0), |(moved, version)| (moved, version.time_ms)))
 }
 
 /// The first repository after `after` that matches the pattern and that the client may pull.

@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod documents;
 pub(crate) mod event;
 mod feed;
+pub(crate) mod former;
 pub(crate) mod gc;
 pub(crate) mod images;
 pub(crate) mod metrics;
@@ -45,6 +46,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     retention::configure(routes);
     repositories::configure(routes);
     documents::configure(routes);
+    former::configure(routes);
     routes.service(audit::search_audit);
     routes.service(tags::tag_history).service(tags::roll_back_tag).service(transaction::transact).service(watch::watch);
     routes.service(images::list_images);

@@ -101,6 +101,10 @@ pub(crate) struct NodeStatus {
     pub(crate) waits_for: Option<String>,
     /// Whether the node that responded can reach it.
     pub(crate) reachable: bool,
+    /// Whether its disk is an older copy that lacks changes which the node had confirmed. It does not count until it is
+    /// rebuilt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) outdated_disk: bool,
     /// Its version of Flotilla; null while it is unreachable.
     pub(crate) version: Option<String>,
     /// The log index that it has applied; null while it is unreachable.
@@ -284,6 +288,9 @@ impl NodeStatus {
 
     /// The problem of this node, if it has one.
     fn complaint(&self) -> Option<String> {
+        if self.outdated_disk {
+            return Some("lost data, because its disk is an older copy: run `flotilla node rebuild` there".to_owned());
+        }
         if !self.reachable {
             return Some("is unreachable".to_owned());
         }
@@ -362,6 +369,7 @@ mod tests {
             role,
             waits_for: None,
             reachable: true,
+            outdated_disk: false,
             version: Some("0.1.0".to_owned()),
             applied_index: Some(7),
             lag: Some(0),
@@ -404,6 +412,17 @@ mod tests {
         assert_eq!(
             status.sentence(),
             "Degraded: the cluster cannot survive the loss of another node. n3 is unreachable."
+        );
+    }
+
+    #[test]
+    fn a_node_with_an_older_copy_of_its_disk_must_be_rebuilt() {
+        let status = three(|nodes| (nodes[2].reachable, nodes[2].outdated_disk) = (false, true));
+        assert_eq!(verdict(&status), (Verdict::Degraded, 0));
+        assert_eq!(
+            status.sentence(),
+            "Degraded: the cluster cannot survive the loss of another node. n3 lost data, because its disk is an older copy: \
+             run `flotilla node rebuild` there."
         );
     }
 

@@ -13,13 +13,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderValue, WARNING, WWW_AUTHENTICATE};
-use reqwest::{Certificate, Client, Method, Request, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Certificate, Client, ClientBuilder, Method, Request, RequestBuilder, Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::access::token::operator_proof;
+use crate::http::guard::FLOTILLA_NOT_READY;
 use crate::peers;
+use crate::pem::{self, Pem};
 use crate::timestamp::now;
 
 /// Time limit for requests that only read.
@@ -35,7 +37,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// The nodes to send requests to.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct Node {
     /// URLs of one or more nodes, separated by commas; the first one that answers is used. Default: port 5000 of this
     /// machine
@@ -183,11 +185,8 @@ impl Node {
 
     /// Sends a request for the first node to the first one that answers.
     async fn execute(&self, mut request: Request) -> anyhow::Result<Response> {
-        if let Some(user) = &self.user {
-            let basic = format!("Basic {}", STANDARD.encode(user));
-            request.headers_mut().insert(AUTHORIZATION, HeaderValue::try_from(basic)?);
-        } else if let Some(proof) = self.proof(request.url())? {
-            request.headers_mut().insert(AUTHORIZATION, proof);
+        if let Some(authorization) = self.authorization(request.url())? {
+            request.headers_mut().insert(AUTHORIZATION, authorization);
         }
         let again = request.try_clone();
         let answer = self.try_each(request).await?;
@@ -218,6 +217,18 @@ impl Node {
         }
     }
 
+    /// The header that logs in to a node: with the name and password, or with a proof of the cluster secret, which is
+    /// valid for a minute. `None` if there is neither, or if no node has asked for a login yet. Reads a file.
+    ///
+    /// # Errors
+    /// The cluster secret cannot be read.
+    pub(super) fn authorization(&self, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
+        match &self.user {
+            Some(user) => Ok(Some(HeaderValue::try_from(format!("Basic {}", STANDARD.encode(user)))?)),
+            None => self.proof(url),
+        }
+    }
+
     /// Proves that this machine has the cluster secret; `None` if it does not, or if no node asked for it yet.
     fn proof(&self, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
         let Some(cluster) = self.learned.cluster.get() else { return Ok(None) };
@@ -235,22 +246,27 @@ impl Node {
         if let Some(client) = self.learned.clients.lock().get(url) {
             return Ok(client.clone());
         }
-        let client = self.new_client(url)?;
+        let client = self.client_for(url)?.connect_timeout(Duration::from_secs(3)).build()?;
         self.learned.clients.lock().insert(url.clone(), client.clone());
         Ok(client)
     }
 
-    fn new_client(&self, url: &Url) -> anyhow::Result<Client> {
-        let client = Client::builder().connect_timeout(Duration::from_secs(3));
+    /// A client that trusts the certificate of the node with this URL. Reads a file.
+    ///
+    /// # Errors
+    /// The certificate authority cannot be read.
+    pub(super) fn client_for(&self, url: &Url) -> anyhow::Result<ClientBuilder> {
+        let client = Client::builder();
         // A proxy would connect to its own machine instead of this one.
         let client = if is_loopback(url) { client.no_proxy() } else { client };
         let authority = match (&self.node_ca, self.secret_file()) {
-            _ if url.scheme() == "http" => return Ok(client.build()?),
-            (Some(file), _) => std::fs::read(file).with_context(|| file.display().to_string())?,
-            (None, Some(file)) => peers::read(file)?.authority.into_bytes(),
-            (None, None) => return Ok(client.build()?),
+            _ if url.scheme() == "http" => return Ok(client),
+            (Some(file), _) => pem::certificates(file)?,
+            (None, Some(file)) => Pem::parse(peers::read(file)?.authority.as_bytes())?.certificates()?,
+            (None, None) => return Ok(client),
         };
-        Ok(client.tls_certs_merge(Certificate::from_pem_bundle(&authority)?).build()?)
+        let authority = authority.iter().map(|found| Certificate::from_der(found)).collect::<Result<Vec<_>, _>>()?;
+        Ok(client.tls_certs_merge(authority))
     }
 
     /// Sends a request for the first node to each node until one answers. A request with a stream as its body can only
@@ -260,7 +276,7 @@ impl Node {
         let first = self.urls().first().context("--url is empty")?;
         let path = request.url().path().trim_start_matches(first.path().trim_end_matches('/'));
         let path = request.url().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let mut silent = Vec::new();
+        let (mut silent, mut unready) = (Vec::new(), None);
         let is_proof =
             request.headers().get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer"));
         let mut request = Some(request);
@@ -278,6 +294,7 @@ impl Node {
             let Some(mut attempt) = copy.or_else(|| request.take()) else { break };
             *attempt.url_mut() = joined(url, &path)?;
             match self.client(url)?.execute(attempt).await {
+                Ok(answer) if answer.headers().contains_key(FLOTILLA_NOT_READY) => unready = Some(answer),
                 Ok(answer) => {
                     self.learned.answered.store(number, Ordering::Relaxed);
                     self.show_warning(&answer);
@@ -287,10 +304,14 @@ impl Node {
                     silent.push(format!("{} ({})", url.as_str().trim_end_matches('/'), cause(&error)));
                     // Changes are only sent again if they did not reach a node.
                     if !is_read && !error.is_connect() && !is_other_protocol(&error) {
+                        unready = None;
                         break;
                     }
                 }
             }
+        }
+        if let Some(answer) = unready {
+            return Ok(answer);
         }
         bail!("No answer from {}. Use --url or FLOTILLA_URL to specify a running node", silent.join(" or "))
     }

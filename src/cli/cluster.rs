@@ -322,6 +322,7 @@ fn row(node: &NodeStatus) -> [String; 11] {
 
 fn state(node: &NodeStatus) -> String {
     match (&node.waits_for, node.blobs) {
+        _ if node.outdated_disk => "must be rebuilt".to_owned(),
         _ if !node.reachable => "unreachable".to_owned(),
         (_, Some(blobs)) if node.draining && blobs.is_drained() => "drained".to_owned(),
         _ if node.draining => "draining".to_owned(),

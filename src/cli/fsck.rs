@@ -12,8 +12,8 @@ use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file};
 use super::counted;
 use super::{api, complain, say};
 use crate::cluster::recovery::{each_file, incomplete_images};
-use crate::identity;
 use crate::upkeep::{Reading, take_back};
+use crate::{identity, node};
 
 /// Verify the log, the state and all blobs of a stopped node.
 ///
@@ -69,14 +69,15 @@ impl Fsck {
             identity::cluster_of(dir)?;
             Ok(recovery::read_all(dir).await?)
         });
-        let Verified { entries, registry, members } = read.map_err(|error| {
+        let read = read.and_then(|read| {
+            let rows = read.registry.verify().map_err(io::Error::from)?;
+            Ok((read, rows))
+        });
+        let (Verified { entries, registry, members }, rows) = read.map_err(|error| {
             let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
             match kind {
                 Some(ErrorKind::StorageFull | ErrorKind::PermissionDenied) => error,
-                _ => error.context(
-                    "the data of this node is damaged. If other nodes have a quorum, copy everything from them: flotilla \
-                     node rebuild",
-                ),
+                _ => error.context(node::remedy(dir)),
             }
         })?;
         let (mut lost, mut elsewhere) = (damaged.clone(), 0_u64);
@@ -94,7 +95,7 @@ impl Fsck {
             complain(format_args!("{image} needs {digest}, which is damaged or missing"));
         })?;
         say(format_args!("Log: {entries} entries verified"));
-        say(format_args!("State: verified"));
+        say(format_args!("State: {rows} rows verified"));
         if elsewhere > 0 {
             say(format_args!(
                 "Not on this disk: {}. The node copies those that it should store",

@@ -14,6 +14,7 @@ mod data_dir;
 mod dev;
 mod documents;
 mod drill;
+mod former;
 mod fsck;
 mod gc;
 mod node;
@@ -25,10 +26,13 @@ mod retention;
 mod scrub;
 mod secret;
 mod serve;
+#[cfg(test)]
+mod surface;
 mod tag;
 mod test_image;
 mod watch;
 
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsFd as _;
@@ -43,6 +47,7 @@ use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
 use crate::config::{Flags, Loaded};
+use crate::pem;
 
 /// Exit status for invalid arguments or configuration, as in clap.
 const EXIT_USAGE: u8 = 2;
@@ -86,6 +91,8 @@ enum Command {
     Retention(retention::Retention),
     #[command(subcommand)]
     Scrub(scrub::Scrub),
+    #[command(subcommand, hide = true)]
+    Settings(former::Settings),
     #[command(subcommand)]
     User(account::UserCommand),
     #[command(subcommand)]
@@ -100,6 +107,10 @@ enum Command {
 
 /// Runs the subcommand that the arguments name.
 pub(crate) fn run() -> ExitCode {
+    if let Some(place) = misplaced_secret() {
+        complain(format_args!("{place}: expected the path of a file, but this is the content of one"));
+        return ExitCode::from(EXIT_USAGE);
+    }
     let done = match Cli::parse().command {
         Command::Serve(serve) => serve.run(),
         Command::Secret(secret) => secret.run(),
@@ -120,6 +131,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Repository(repository) => repository.run(),
         Command::Retention(retention) => retention.run(),
         Command::Scrub(scrub) => scrub.run(),
+        Command::Settings(settings) => settings.run(),
         Command::User(user) => user.run(),
         Command::Robot(robot) => robot.run(),
         Command::Access(access) => access.run(),
@@ -131,6 +143,15 @@ pub(crate) fn run() -> ExitCode {
         complain(format_args!("{error:#}"));
         ExitCode::FAILURE
     })
+}
+
+/// The argument or variable that contains a secret instead of the path of its file. Messages would repeat it.
+fn misplaced_secret() -> Option<String> {
+    let is_secret = |value: &OsString| pem::is_secret(&value.to_string_lossy());
+    let argument = std::env::args_os().position(|argument| is_secret(&argument));
+    let mut variables = std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value));
+    let variable = variables.find(|(name, value)| name.starts_with("FLOTILLA_") && is_secret(value));
+    argument.map(|number| format!("argument {number}")).or(variable.map(|(name, _)| name))
 }
 
 /// Loads the configuration, or prints the error and returns the exit status.

@@ -8,6 +8,7 @@ use reqwest::Method;
 
 use super::api::{self, Node};
 use super::data_dir::AtNextStart;
+use super::former;
 use crate::api::nodes::Removed;
 use crate::api::status::{ClusterStatus, NodeStatus, Verdict};
 use crate::cluster::recovery::Task;
@@ -29,6 +30,8 @@ pub(super) enum NodeCommand {
     Replace(Replace),
     Remove(Remove),
     Rebuild(Rebuild),
+    #[command(hide = true)]
+    List(former::NodeList),
 }
 
 /// Move a member's blobs and leadership to other nodes.
@@ -160,6 +163,7 @@ impl NodeCommand {
                 Self::Replace(replace) => replace.run().await,
                 Self::Remove(remove) => remove.run().await,
                 Self::Rebuild(rebuild) => rebuild.run().await,
+                Self::List(list) => list.run().await,
             }
         })?;
         Ok(ExitCode::SUCCESS)

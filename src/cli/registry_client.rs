@@ -1,19 +1,27 @@
 //! A registry client for the demo and for drills. Like containerd with its mirrors, it sends a request to the next node
 //! if one does not serve it.
 
-use std::time::Duration;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use reqwest::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, LOCATION, WARNING};
-use reqwest::{Client, Method, RequestBuilder, StatusCode, Url};
+use parking_lot::Mutex;
+use reqwest::header::{
+    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, WARNING, WWW_AUTHENTICATE,
+};
+use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url};
 
+use super::api::Node;
 use super::test_image::{Image, MANIFEST, digest};
 use crate::cli::dev::DescribedNode;
 
 /// During an election, a node may hold a request for ten seconds before it responds.
 const REQUEST_WITHIN: Duration = Duration::from_secs(12);
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// How long to log in with the same header. A proof of the cluster secret is valid for a minute.
+const LOGIN_FOR: Duration = Duration::from_secs(20);
 /// Larger than any expected response.
 const BODY_MAX_BYTES: usize = 1 << 20;
 /// The length to which an error response is truncated.
@@ -64,24 +72,38 @@ impl Trouble {
     }
 }
 
+/// How to reach a node, and to log in to it.
+#[derive(Debug)]
+struct Endpoint {
+    url: Url,
+    http: Client,
+    /// The last header that logged in, and when it was made.
+    authorization: Mutex<Option<(Instant, Option<HeaderValue>)>>,
+}
+
 /// A client of all nodes.
 #[derive(Clone, Debug)]
 pub(super) struct RegistryClient {
-    http: Client,
     nodes: Vec<DescribedNode>,
+    /// By the URLs of the nodes.
+    endpoints: Arc<HashMap<String, Endpoint>>,
+    /// The login and the certificate authority.
+    login: Node,
 }
 
 impl RegistryClient {
+    /// A client that logs in like this one, if it has sent a request that needed it.
+    ///
     /// # Errors
-    /// The HTTP client cannot be created.
-    pub(super) fn new(nodes: Vec<DescribedNode>) -> anyhow::Result<Self> {
-        let http = Client::builder()
-            .no_proxy()
-            .connect_timeout(CONNECT_WITHIN)
-            .timeout(REQUEST_WITHIN)
-            .build()
-            .context("cannot create an HTTP client")?;
-        Ok(Self { http, nodes })
+    /// A URL is invalid, or the certificate authority cannot be read.
+    pub(super) fn new(nodes: Vec<DescribedNode>, login: &Node) -> anyhow::Result<Self> {
+        let endpoints = nodes.iter().map(|node| {
+            let url: Url = node.url.parse().with_context(|| format!("the URL of {} is {:?}", node.name, node.url))?;
+            let http = login.client_for(&url)?.connect_timeout(CONNECT_WITHIN).timeout(REQUEST_WITHIN).build()?;
+            Ok((node.url.clone(), Endpoint { url, http, authorization: Mutex::default() }))
+        });
+        let endpoints = endpoints.collect::<anyhow::Result<_>>().context("cannot create an HTTP client")?;
+        Ok(Self { nodes, endpoints: Arc::new(endpoints), login: login.clone() })
     }
 
     pub(super) fn nodes(&self) -> &[DescribedNode] {
@@ -165,10 +187,33 @@ impl RegistryClient {
         }
     }
 
+    /// Gets a resource from the first node that serves it.
+    ///
+    /// # Errors
+    /// No node serves it.
+    pub(super) async fn get(&self, path: &str) -> Result<Bytes, Trouble> {
+        self.send(0, Method::GET, path, |request| request).await.map(|answer| answer.body)
+    }
+
+    /// Whether all nodes belong to this cluster. They get no password, because in this network their addresses may belong
+    /// to somebody else.
+    pub(super) async fn is_in(&self, cluster_id: &str) -> bool {
+        let asked = self.nodes.iter().map(async |node| {
+            let Some(endpoint) = self.endpoints.get(&node.url) else { return false };
+            let Ok(answer) = endpoint.http.get(format!("{}/api/v1/cluster", node.url)).send().await else {
+                return false;
+            };
+            // Nodes that want a login name their cluster here.
+            let challenge = answer.headers().get(WWW_AUTHENTICATE).and_then(|challenge| challenge.to_str().ok());
+            challenge.is_some_and(|challenge| challenge.contains(cluster_id))
+                || read(answer).await.is_ok_and(|body| String::from_utf8_lossy(&body).contains(cluster_id))
+        });
+        futures::future::join_all(asked).await.into_iter().all(|is_member| is_member)
+    }
+
     /// A client for a single node.
     pub(super) fn only(&self, node: usize) -> Self {
-        let nodes = self.nodes.get(node).cloned().into_iter().collect();
-        Self { http: self.http.clone(), nodes }
+        Self { nodes: self.nodes.get(node).cloned().into_iter().collect(), ..self.clone() }
     }
 
     /// An upload session belongs to one node. If it breaks, a new upload starts at the next node.
@@ -234,28 +279,38 @@ impl RegistryClient {
         fill: impl Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Answer, Refusal> {
         let request = format!("{method} {}{path}", node.url);
-        let lost = |error: reqwest::Error| Refusal {
+        let lost = |is_unsent, error: anyhow::Error| Refusal {
             status: None,
-            is_unsent: error.is_connect(),
-            reason: format!("{request}: {:#}", anyhow::Error::from(error.without_url())),
+            is_unsent,
+            reason: format!("{request}: {error:#}"),
         };
-        let mut answer =
-            fill(self.http.request(method.clone(), format!("{}{path}", node.url))).send().await.map_err(lost)?;
-        let (status, headers) = (answer.status(), answer.headers().clone());
-        let mut body = Vec::new();
-        while let Some(piece) = answer.chunk().await.map_err(lost)? {
-            body.extend_from_slice(&piece);
-            if body.len() > BODY_MAX_BYTES {
-                let reason = format!("{request}: the response has more than {BODY_MAX_BYTES} bytes");
-                return Err(Refusal { status: None, is_unsent: false, reason });
-            }
+        let (http, authorization) = self.logged_in(node).await.map_err(|error| lost(true, error))?;
+        let mut attempt = fill(http.request(method.clone(), format!("{}{path}", node.url)));
+        if let Some(authorization) = authorization {
+            attempt = attempt.header(AUTHORIZATION, authorization);
         }
+        let answer = attempt.send().await.map_err(|error| lost(error.is_connect(), error.without_url().into()))?;
+        let (status, headers) = (answer.status(), answer.headers().clone());
+        let body = read(answer).await.map_err(|error| lost(false, error))?;
         if status.is_success() {
             return Ok(Answer { headers, body: body.into(), is_disputed: false });
         }
         let said: String = String::from_utf8_lossy(&body).chars().take(REASON_MAX_CHARS).collect();
         let reason = format!("{request}: {} {}", status.as_u16(), said.trim());
         Err(Refusal { status: Some(status), is_unsent: false, reason })
+    }
+
+    /// The client of a node, and the header that logs in.
+    async fn logged_in(&self, node: &DescribedNode) -> anyhow::Result<(&Client, Option<HeaderValue>)> {
+        let endpoint = self.endpoints.get(&node.url).context("an unknown node")?;
+        let known = endpoint.authorization.lock().clone();
+        if let Some((_, authorization)) = known.filter(|(made, _)| made.elapsed() < LOGIN_FOR) {
+            return Ok((&endpoint.http, authorization));
+        }
+        let (login, url, made) = (self.login.clone(), endpoint.url.clone(), Instant::now());
+        let authorization = tokio::task::spawn_blocking(move || login.authorization(&url)).await??;
+        *endpoint.authorization.lock() = Some((made, authorization.clone()));
+        Ok((&endpoint.http, authorization))
     }
 
     /// All nodes, starting with `first`.
@@ -280,6 +335,16 @@ pub(super) struct Pull<'a> {
     /// The expected digest of the manifest.
     pub(super) digest: &'a str,
     pub(super) blobs: &'a [String],
+}
+
+/// The body of a response.
+async fn read(mut answer: Response) -> anyhow::Result<Vec<u8>> {
+    let mut body = Vec::new();
+    while let Some(piece) = answer.chunk().await.map_err(reqwest::Error::without_url)? {
+        body.extend_from_slice(&piece);
+        ensure!(body.len() <= BODY_MAX_BYTES, "the response has more than {BODY_MAX_BYTES} bytes");
+    }
+    Ok(body)
 }
 
 /// Whether another node may be able to serve the request. containerd also tries the next one after these.
@@ -308,7 +373,7 @@ mod tests {
             url: format!("http://127.0.0.1:{port}"),
             ..DescribedNode::default()
         };
-        RegistryClient::new(vec![node(1), node(2), node(3)]).expect("a client")
+        RegistryClient::new(vec![node(1), node(2), node(3)], &Node::default()).expect("a client")
     }
 
     #[test]

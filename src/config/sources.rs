@@ -13,6 +13,7 @@ use clap::{Args, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
 use super::Config;
+use crate::pem;
 
 const PREFIX: &str = "FLOTILLA_";
 
@@ -144,6 +145,10 @@ impl Given {
     }
 
     fn insert_checked(&mut self, key: String, value: String, origin: Origin) -> Result<(), Refused> {
+        // `check-config` prints all values, and errors repeat them.
+        if pem::is_secret(&value) {
+            return Err(Refused::new(key, origin, "expected the path of a file, but this is the content of one"));
+        }
         match command().try_get_matches_from(flag(&key, &value)) {
             Ok(_) => self.insert(key, value, origin),
             Err(error) => {

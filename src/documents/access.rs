@@ -9,7 +9,8 @@ use serde::Deserialize;
 
 use super::account::is_name;
 use super::issuer::is_username;
-use super::{InvalidDocument, compile_pattern, yaml};
+use super::patterns::{self, Names};
+use super::{InvalidDocument, yaml};
 
 /// The maximum number of rules.
 const RULES_MAX: usize = 1000;
@@ -86,17 +87,25 @@ struct Rule {
 }
 
 impl AccessRules {
-    /// Parses the document.
+    /// Parses a stored document.
     ///
     /// # Errors
     /// It is invalid. The message contains the position.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
+        Self::read(text, false)
+    }
+
+    /// Parses a document. If it `is_new`, each pattern must be able to match something.
+    ///
+    /// # Errors
+    /// It is invalid. The message contains the position.
+    pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         let Written { rules, .. } = yaml(text)?;
         if rules.len() > RULES_MAX {
             return Err(InvalidDocument(format!("rules: at most {RULES_MAX} are allowed")));
         }
         let rules = rules.into_iter().enumerate().map(|(number, rule)| {
-            rule.compiled().map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
+            rule.compiled(is_new).map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
         });
         rules.collect::<Result<_, _>>().map(Self)
     }
@@ -135,7 +144,7 @@ impl AccessRules {
 }
 
 impl WrittenRule {
-    fn compiled(self) -> Result<Rule, String> {
+    fn compiled(self, is_new: bool) -> Result<Rule, String> {
         let Self { who, may, repositories } = self;
         for (field, length) in [("who", who.len()), ("repositories", repositories.len())] {
             if length > LIST_MAX {
@@ -161,7 +170,8 @@ impl WrittenRule {
             _ => {}
         }
         let compiled = repositories.iter().enumerate().map(|(number, pattern)| {
-            compile_pattern(pattern).map_err(|reason| format!("repositories[{number}]: {reason}"))
+            patterns::compile(Names::Repositories, pattern, is_new)
+                .map_err(|reason| format!("repositories[{number}]: {reason}"))
         });
         Ok(Rule { repositories: compiled.collect::<Result<_, _>>()?, who: who.into_iter().collect(), may })
     }
@@ -248,8 +258,10 @@ mod tests {
             ("{who: ['user:a'], may: admin, repositories: ['**']}", "admin applies to the whole registry"),
             ("{who: ['user:a'], may: pull, repositories: ['a**']}", "rules[0].repositories[0]: ** must be"),
             ("{who: ['user:a'], may: delete, repositories: [a]}", "delete"),
+            ("{who: ['user:a'], may: pull, repositories: [/a]}", "rules[0].repositories[0]: \"/a\" matches nothing"),
         ] {
-            let refused = AccessRules::parse(&format!("kind: access\nrules:\n- {rule}")).expect_err(rule).to_string();
+            let text = format!("kind: access\nrules:\n- {rule}");
+            let refused = AccessRules::read(&text, true).expect_err(rule).to_string();
             assert!(refused.contains(said), "{rule}: {refused}");
         }
     }

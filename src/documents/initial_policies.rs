@@ -14,10 +14,13 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Reads the policies from a file or directory.
 ///
+/// Patterns that can match nothing are only reported once the policies are in force ([`super::stored`]). Otherwise, a node
+/// that lost its disk could not return after an upgrade, because an earlier release accepted its file.
+///
 /// # Errors
 /// Those of [`super::read`], or a document is not a policy.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
-    let documents = super::read(path)?;
+    let documents = super::read_with(path, super::parse_stored)?;
     let other = documents.iter().find(|document| document.name.kind() != "policy");
     ensure!(
         other.is_none(),

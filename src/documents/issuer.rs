@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flotilla_raft::rules::GlobMatcher;
 use reqwest::Url;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::account::is_name;
 use super::{InvalidDocument, compile_pattern, yaml};
@@ -110,6 +110,15 @@ impl Issuer {
         let groups = self.groups.iter().filter(|(_, conditions)| conditions.iter().all(matches));
         groups.map(|(name, _)| name.clone()).collect()
     }
+
+    /// What this document says about the clients in these groups. While it stays the same, so do their names and groups.
+    pub(crate) fn terms(&self, groups: &[String]) -> String {
+        let groups = self.groups.iter().filter(|(name, _)| groups.contains(name)).map(|(name, conditions)| {
+            let conditions = conditions.iter().map(|(claim, pattern)| (claim, pattern.glob().glob()));
+            (name, conditions.collect::<Vec<_>>())
+        });
+        json!([self.url, self.audience, self.username, groups.collect::<Vec<_>>()]).to_string()
+    }
 }
 
 impl WrittenGroup {
@@ -174,6 +183,18 @@ groups:
         assert_eq!(read(json!({"sub": "a b", "teams": ["ops", "dev"]})), (Err(()), vec!["staff".into()]));
         assert_eq!(read(json!({"repository": "acme/payments"})), (Err(()), vec![]));
         assert_eq!(read(json!({"sub": "alice\u{200b}"})), (Err(()), vec![]));
+    }
+
+    #[test]
+    fn the_terms_of_a_client_only_change_with_its_groups() {
+        let terms = |text: &str| Issuer::parse(text).expect("valid").terms(&["staff".to_owned()]);
+        let now = terms(GITHUB);
+        assert_eq!(now, terms(&GITHUB.replace("acme/payments", "acme/other")));
+        for (old, new) in
+            [("teams: dev", "teams: ops"), ("example.com", "example.org"), ("com\ngr", "com\nusername: email\ngr")]
+        {
+            assert_ne!(now, terms(&GITHUB.replace(old, new)), "{new}");
+        }
     }
 
     #[test]

@@ -11,10 +11,12 @@ pub(crate) mod image_reference;
 pub(crate) mod images;
 pub(crate) mod initial_policies;
 pub(crate) mod issuer;
+pub(crate) mod patterns;
 pub(crate) mod policy;
 pub(crate) mod registry_host;
 pub(crate) mod retention;
 pub(crate) mod settings;
+pub(crate) mod stored;
 pub(crate) mod upstreams;
 
 use std::collections::BTreeSet;
@@ -80,17 +82,19 @@ pub(crate) struct Document {
 pub(crate) struct InvalidDocument(String);
 
 impl Document {
-    /// Reads a document that begins at this line of a file. The first line is 1.
-    fn parse(line: usize, text: &str) -> Result<Self, InvalidDocument> {
+    /// Reads a document that begins at this line of a file. The first line is 1. If it `is_new`, patterns that can match
+    /// nothing are refused.
+    fn parse(line: usize, text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         if text.len() > DOCUMENT_MAX {
             return Err(InvalidDocument(format!("line {line}: the document has more than {DOCUMENT_MAX} bytes")));
         }
         // Errors should contain the line in the file. So if there is one, the document is read again with empty lines
         // before it.
-        Self::read(line, text, text).or_else(|_| Self::read(line, &("\n".repeat(line - 1) + text), text))
+        Self::read(line, text, text, is_new)
+            .or_else(|_| Self::read(line, &("\n".repeat(line - 1) + text), text, is_new))
     }
 
-    fn read(line: usize, padded: &str, text: &str) -> Result<Self, InvalidDocument> {
+    fn read(line: usize, padded: &str, text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         let Head { kind } = yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("`kind`") {
             true => InvalidDocument(format!(
                 "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer or \
@@ -104,20 +108,20 @@ impl Document {
         let (name, rules) = match kind {
             Kind::Settings => {
                 let settings: Settings = yaml(padded)?;
-                settings.check().map_err(|invalid| at("settings", &invalid))?;
+                settings.check(is_new).map_err(|invalid| at("settings", &invalid))?;
                 level = settings.upstreams.iter().map(Upstream::level).max().unwrap_or(level);
                 ("settings".to_owned(), Some(Box::new(settings.rules())))
             }
             Kind::Policy => {
-                let policy = Policy::parse(padded, 0).map_err(|invalid| at("policy", &invalid))?;
+                let policy = Policy::read(padded, 0, is_new).map_err(|invalid| at("policy", &invalid))?;
                 (format!("policy/{}", policy.name), None)
             }
             Kind::Access => {
-                AccessRules::parse(padded).map_err(|invalid| at("access", &invalid))?;
+                AccessRules::read(padded, is_new).map_err(|invalid| at("access", &invalid))?;
                 ("access".to_owned(), None)
             }
             Kind::Retention => {
-                let retention = RetentionRules::parse(padded).map_err(|invalid| at("retention", &invalid))?;
+                let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at("retention", &invalid))?;
                 space = Some(Box::new(retention.space));
                 ("retention".to_owned(), None)
             }
@@ -157,7 +161,20 @@ pub(crate) fn yaml<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T, Invali
 /// # Errors
 /// A document is invalid, or two have the same name.
 pub(crate) fn parse_all(text: &str) -> Result<Vec<Document>, InvalidDocument> {
-    let documents = split(text).into_iter().map(|(line, text)| Document::parse(line, &text));
+    parse_each(text, true)
+}
+
+/// As [`parse_all`], for documents that a cluster had stored before. Earlier releases accepted patterns that can match
+/// nothing, and restoring such a document must not fail.
+///
+/// # Errors
+/// As [`parse_all`].
+pub(crate) fn parse_stored(text: &str) -> Result<Vec<Document>, InvalidDocument> {
+    parse_each(text, false)
+}
+
+fn parse_each(text: &str, is_new: bool) -> Result<Vec<Document>, InvalidDocument> {
+    let documents = split(text).into_iter().map(|(line, text)| Document::parse(line, &text, is_new));
     let documents = documents.collect::<Result<Vec<_>, _>>()?;
     named_once(&documents)?;
     Ok(documents)
@@ -172,7 +189,7 @@ fn named_once(documents: &[Document]) -> Result<(), InvalidDocument> {
 }
 
 /// Splits a text into documents, with the line at which each begins. Documents that contain only comments are skipped.
-fn split(text: &str) -> Vec<(usize, String)> {
+pub(crate) fn split(text: &str) -> Vec<(usize, String)> {
     let mut found = vec![(1, String::new())];
     for (number, line) in (1..).zip(text.lines()) {
         let separator = line.strip_prefix("---").map(str::trim);
@@ -200,10 +217,17 @@ pub(crate) fn join(texts: impl IntoIterator<Item = String>) -> String {
 /// A file cannot be read, a document is invalid, two documents have the same name, there is no document, or all
 /// together are too large.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
+    read_with(path, parse_all)
+}
+
+fn read_with(
+    path: &Path,
+    parse: impl Fn(&str) -> Result<Vec<Document>, InvalidDocument>,
+) -> anyhow::Result<Vec<Document>> {
     let mut documents = Vec::new();
     for file in files(path)? {
         let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-        documents.extend(parse_all(&text).with_context(|| file.display().to_string())?);
+        documents.extend(parse(&text).with_context(|| file.display().to_string())?);
     }
     named_once(&documents).with_context(|| path.display().to_string())?;
     ensure!(!documents.is_empty(), "{} contains no document", path.display());

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::check_stars;
+use super::patterns::{self, Names};
 use super::registry_host::{self, DOCKER_HUB};
 
 /// The maximum number of rules and namespaces in a policy, and of patterns in a rule.
@@ -159,12 +160,21 @@ pub(crate) struct Pattern {
 }
 
 impl Policy {
-    /// Reads a policy.
+    /// Reads a stored policy.
     ///
     /// # Errors
     /// The text is not YAML, a field is unknown or missing, a pattern is invalid, or a limit is exceeded. The message
     /// contains the place.
     pub(crate) fn parse(document: &str, revision: u64) -> Result<Self, InvalidPolicy> {
+        Self::read(document, revision, false)
+    }
+
+    /// Reads a policy. If it `is_new`, each pattern must be able to match an image. Earlier releases accepted more, and a
+    /// stored policy that is not understood would deny everything.
+    ///
+    /// # Errors
+    /// As [`Policy::parse`].
+    pub(super) fn read(document: &str, revision: u64, is_new: bool) -> Result<Self, InvalidPolicy> {
         let policy: ImagePolicy =
             serde_saphyr::from_str(document).map_err(|error| InvalidPolicy(error.without_snippet().to_string()))?;
         at_most(policy.namespaces.len(), "namespaces")?;
@@ -186,7 +196,7 @@ impl Policy {
             default: policy.default,
             pin: policy.pin,
             templates: policy.templates,
-            rules: rules.map(|(number, rule)| CompiledRule::new(number, rule)).collect::<Result<_, _>>()?,
+            rules: rules.map(|(number, rule)| CompiledRule::new(number, rule, is_new)).collect::<Result<_, _>>()?,
             namespaces,
         })
     }
@@ -197,7 +207,7 @@ impl Policy {
 }
 
 impl CompiledRule {
-    fn new(number: usize, rule: Rule) -> Result<Self, InvalidPolicy> {
+    fn new(number: usize, rule: Rule, is_new: bool) -> Result<Self, InvalidPolicy> {
         let place = format!("rules[{number}]");
         if rule.images.is_empty() {
             return Err(refused(format_args!("{place}.images"), "is empty, so the rule would apply to no image"));
@@ -206,7 +216,7 @@ impl CompiledRule {
         let images = rule.images.iter().enumerate();
         let images = images
             .map(|(number, text)| {
-                Pattern::parse(text).map_err(|error| refused(format_args!("{place}.images[{number}]"), error))
+                Pattern::parse(text, is_new).map_err(|error| refused(format_args!("{place}.images[{number}]"), error))
             })
             .collect::<Result<_, _>>()?;
         let verb = match rule.verb {
@@ -240,7 +250,7 @@ impl CompiledRule {
 
 impl Pattern {
     /// Reads `NAME[:TAG][@DIGEST]`.
-    fn parse(text: &str) -> Result<Self, InvalidPolicy> {
+    fn parse(text: &str, is_new: bool) -> Result<Self, InvalidPolicy> {
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => (rest, Some(digest)),
             None => (text, None),
@@ -260,7 +270,12 @@ impl Pattern {
         if digest.is_some_and(|digest| !is_digest(digest)) {
             return Err(InvalidPolicy(format!("{text:?} would match nothing: the part after @ is not a digest")));
         }
-        // The brackets of an IPv6 address are not a character class.
+        if is_new {
+            // The brackets of an IPv6 address are not a character class.
+            let path = name.strip_prefix('[').and_then(|name| name.split_once(']')).map_or(name, |(_, path)| path);
+            patterns::check(Names::Images, path).map_err(InvalidPolicy)?;
+            tag.map_or(Ok(()), |tag| patterns::check(Names::Tags, tag)).map_err(InvalidPolicy)?;
+        }
         let name = match name.strip_prefix('[').and_then(|name| name.split_once(']')) {
             Some((address, rest)) => format!("\\[{address}\\]{rest}"),
             None => name.to_owned(),
@@ -336,7 +351,7 @@ mod tests {
     use super::*;
 
     fn refusal(document: &str) -> String {
-        Policy::parse(document, 0).map_or_else(|error| error.to_string(), |_| "taken".into())
+        Policy::read(document, 0, true).map_or_else(|error| error.to_string(), |_| "taken".into())
     }
 
     #[test]
@@ -358,11 +373,11 @@ mod tests {
             ("**:[0-9]*", "reg.example/app", "7"),
             ("[::1]:5000/app:v[0-9]", "[::1]:5000/app", "v1"),
         ] {
-            let pattern = Pattern::parse(pattern).unwrap();
+            let pattern = Pattern::parse(pattern, true).unwrap();
             assert!(pattern.matches_name(name), "{name}");
             assert!(pattern.tag.unwrap().is_match(tag), "{tag}");
         }
-        let port = Pattern::parse("[::1]:5000/app").unwrap();
+        let port = Pattern::parse("[::1]:5000/app", true).unwrap();
         assert!(port.matches_name("[::1]:5000/app") && port.tag.is_none());
     }
 
@@ -409,15 +424,24 @@ mod tests {
 
     #[test]
     fn patterns_have_name_tag_and_digest() {
-        let matches = |pattern: &str, name: &str| Pattern::parse(pattern).unwrap().matches_name(name);
+        let matches = |pattern: &str, name: &str| Pattern::parse(pattern, true).unwrap().matches_name(name);
         let nginx = "docker.io/library/nginx";
         assert!(matches("docker.io/library/*", nginx) && !matches("docker.io/other/*", nginx));
         assert!(matches("docker.io/**", nginx) && !matches("docker.io/**", "docker.io.evil.example/nginx"));
         assert!(matches("**", "[::1]:5000/a") && matches("[::1]:5000/**", "[::1]:5000/a"));
         assert!(matches("reg:5000/a:v*", "reg:5000/a") && matches("**:latest", nginx));
         assert!(!matches("reg.example/bla/**", "reg.example/blatest/x"), "a path ends at its boundary");
-        let both = Pattern::parse("reg:5000/a:v*@sha256:*").unwrap();
+        let both = Pattern::parse("reg:5000/a:v*@sha256:*", true).unwrap();
         assert!(both.tag.is_some_and(|tag| tag.is_match("v1")) && both.digest.is_some());
+    }
+
+    #[test]
+    fn a_stored_policy_stays_in_force_with_a_pattern_that_matches_nothing() {
+        let text = "kind: policy\nname: a\nmode: enforce\ndefault: approve\nrules:\n\
+                    - {images: ['quay.io/evil/', 'quay.io/bad/**'], verb: deny}\n";
+        let policy = Policy::parse(text, 7).expect("understood");
+        assert!(policy.rules[0].images.iter().any(|pattern| pattern.matches_name("quay.io/bad/app")));
+        assert!(refusal(text).contains("rules[0].images[0]"), "{}", refusal(text));
     }
 
     #[test]
@@ -431,14 +455,19 @@ mod tests {
             ("docker.io/Library/nginx", "lower case"),
             ("docker.io/library/nginx@sha256:xyz", "not a digest"),
             ("quay..io/a", "HOST"),
+            ("quay.io/evil/", "write \"quay.io/evil/**\""),
+            ("quay.io//evil/**", "write \"quay.io/evil/**\""),
+            ("quay.io/evil /app", "' '"),
+            ("quay.io/evil/app:v1 ", "write \"v1\""),
+            ("quay.io/evil/app:v1,v2", "write \"{v1,v2}\""),
         ] {
-            let refused = Pattern::parse(pattern).map_or_else(|error| error.to_string(), |_| "taken".into());
+            let refused = Pattern::parse(pattern, true).map_or_else(|error| error.to_string(), |_| "taken".into());
             assert!(refused.contains(said), "{pattern}: {refused}");
         }
         for pattern in
             ["**", "**/nginx", "*.example.com/**", "docker.io/**", "localhost/a", "**@sha256:*", "[::1]:5000/**"]
         {
-            assert!(Pattern::parse(pattern).is_ok(), "{pattern}");
+            assert!(Pattern::parse(pattern, true).is_ok(), "{pattern}");
         }
     }
 }

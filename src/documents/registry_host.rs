@@ -67,6 +67,12 @@ pub(crate) fn registry_of(text: &str) -> Result<String, InvalidRegistryHost> {
     Ok(if DOCKER_HUB_OTHERS.contains(&host.as_str()) { DOCKER_HUB.to_owned() } else { host })
 }
 
+/// The host in the [`canonical`] name of a registry, without the port.
+pub(crate) fn host_of(registry: &str) -> &str {
+    let port = registry.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+    port.map_or(registry, |(host, _)| host)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -85,6 +91,7 @@ mod tests {
         ] {
             assert_eq!(canonical(text).as_deref(), Ok(wanted), "{text}");
         }
+        assert_eq!(["a.b:5000", "a.b", "[::1]:5000", "[::1]"].map(host_of), ["a.b", "a.b", "[::1]", "[::1]"]);
         for odd in
             ["", ":5000", "a:", "a:0", "a:65536", "a:+1", "a..b", "a.", "a_b", "[::1", "::1", "[x]", "a/b", "a b"]
         {

@@ -9,6 +9,7 @@ use flotilla_raft::{RepositoryName, Tag};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
+use super::patterns::{self, Names};
 use super::settings::{check_time, duration};
 use super::{InvalidDocument, compile_pattern, yaml};
 use crate::timestamp;
@@ -87,11 +88,20 @@ pub(crate) struct Kept<'a> {
 }
 
 impl RetentionRules {
-    /// Parses the document.
+    /// Parses a stored document. A pattern for tags that can match nothing, which earlier releases accepted, keeps what it
+    /// was probably meant for.
     ///
     /// # Errors
     /// It is invalid. The message contains the position.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
+        Self::read(text, false)
+    }
+
+    /// Parses a document. If it `is_new`, each pattern must be able to match something.
+    ///
+    /// # Errors
+    /// It is invalid. The message contains the position.
+    pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         let Written { rules, quotas, .. } = yaml(text)?;
         for (count, list) in [(rules.len(), "rules"), (quotas.len(), "quotas")] {
             if count > LIST_MAX {
@@ -104,7 +114,7 @@ impl RetentionRules {
         });
         let retained = retained.collect();
         let rules = rules.into_iter().enumerate().map(|(number, rule)| {
-            rule.compiled().map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
+            rule.compiled(is_new).map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
         });
         let quotas = quotas.into_iter().enumerate().map(|(number, quota)| {
             quota.checked().map_err(|reason| InvalidDocument(format!("quotas[{number}].{reason}")))
@@ -164,7 +174,7 @@ impl WrittenQuota {
 }
 
 impl WrittenRule {
-    fn compiled(self) -> Result<Rule, String> {
+    fn compiled(self, is_new: bool) -> Result<Rule, String> {
         let Self { repositories, keep_newest, keep_for, keep_pulled, keep_tags, history } = self;
         if keep_newest == 0 && keep_for.is_none() && keep_pulled.is_none() && keep_tags.is_empty() {
             return Err(
@@ -175,24 +185,28 @@ impl WrittenRule {
         for (place, time) in [("keep_for", keep_for), ("keep_pulled", keep_pulled), ("history", history)] {
             time.map_or(Ok(()), |time| check_time(place, time)).map_err(|error| error.to_string())?;
         }
-        if let Some(pattern) = keep_tags.iter().find(|pattern| pattern.contains('/')) {
-            return Err(format!("keep_tags: {pattern:?} matches nothing, because tags contain no slashes"));
-        }
-        if repositories.contains(char::is_uppercase) {
-            return Err("repositories: the pattern matches nothing, because names are in lower case".to_owned());
-        }
         if keep_newest > NEWEST_MAX {
             return Err(format!("keep_newest: at most {NEWEST_MAX} are allowed"));
         }
         if keep_tags.len() > LIST_MAX {
             return Err(format!("keep_tags: at most {LIST_MAX} are allowed"));
         }
-        let compiled =
-            |field: &str, pattern: &str| compile_pattern(pattern).map_err(|reason| format!("{field}: {reason}"));
-        let tags = keep_tags.iter().map(|pattern| compiled("keep_tags", pattern)).collect::<Result<_, _>>()?;
-        let repositories = compiled("repositories", &repositories)?;
+        let tags: Result<Vec<_>, String> = match is_new {
+            true => keep_tags.iter().map(|pattern| patterns::compile(Names::Tags, pattern, true)).collect(),
+            false => keep_tags.iter().flat_map(|pattern| patterns::listed(pattern)).map(kept).collect(),
+        };
+        let tags = tags.map_err(|reason| format!("keep_tags: {reason}"))?;
+        let repositories = patterns::compile(Names::Repositories, &repositories, is_new)
+            .map_err(|reason| format!("repositories: {reason}"))?;
         Ok(Rule { repositories, newest: keep_newest, keep_for, keep_pulled, tags })
     }
+}
+
+/// Compiles a stored pattern for tags to keep. If it can match nothing, nobody knows which tags it should protect. Then it
+/// keeps all, because deleted ones would be lost.
+fn kept(pattern: &str) -> Result<GlobMatcher, String> {
+    let pattern = if patterns::check(Names::Tags, pattern).is_ok() { pattern } else { "*" };
+    compile_pattern(pattern)
 }
 
 fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ByteSize, D::Error> {
@@ -237,10 +251,29 @@ mod tests {
             ("{repositories: a, keep_for: soon}", "is not a duration"),
             ("{repositories: a, keep_for: 0s}", "rules[0].keep_for: must be"),
             ("{repositories: a, keep_tags: ['x/*']}", "rules[0].keep_tags: \"x/*\" matches nothing"),
-            ("{repositories: A, keep_newest: 1}", "rules[0].repositories: the pattern matches nothing"),
+            ("{repositories: a, keep_tags: ['v*, latest']}", "write \"{v*,latest}\""),
+            ("{repositories: A, keep_newest: 1}", "rules[0].repositories: \"A\" matches nothing"),
         ] {
-            let refused = rules(&format!("- {rule}")).expect_err(rule);
+            let text = format!("kind: retention\nrules:\n- {rule}");
+            let refused = RetentionRules::read(&text, true).expect_err(rule).to_string();
             assert!(refused.contains(said), "{rule}: {refused}");
+        }
+    }
+
+    #[test]
+    fn a_stored_rule_keeps_what_its_impossible_patterns_were_meant_for() {
+        let keeps = |patterns: &str, tag: &str| {
+            let rules = rules(&format!("- {{repositories: '**', keep_newest: 1, keep_tags: [{patterns}]}}"));
+            let (rules, name) = (rules.expect("still valid"), "a".parse().expect("a name"));
+            rules.kept(&name).expect("covered").includes(&tag.parse().expect("a tag"), DAY)
+        };
+        for tag in ["v1", "v2", "latest"] {
+            assert!(keeps("'v*, latest'", tag), "{tag}");
+        }
+        assert!(!keeps("'v*, latest'", "main"));
+        assert!(keeps("' v*'", "v1") && !keeps("' v*'", "main"));
+        for unclear in ["'^v.*$'", "'web:v*'", "''"] {
+            assert!(keeps(unclear, "main"), "{unclear}");
         }
     }
 

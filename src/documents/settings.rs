@@ -9,6 +9,7 @@ use flotilla_raft::rules::{CollectUntagged, ImmutableTags, MissingContentRule, R
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 
+use super::patterns::{self, Names};
 use super::upstreams::Upstream;
 use super::{InvalidDocument, check_stars, registry_host};
 
@@ -107,11 +108,12 @@ impl Default for Settings {
 impl Settings {
     /// Checks a new document: numbers must be within their limits, names must be written as in image references, and
     /// each pattern must be able to match something. Documents that are already in force are not checked, because a
-    /// later release may be stricter.
+    /// later release may be stricter. If one of them is restored, it `is_new` no longer, and may have patterns that match
+    /// nothing.
     ///
     /// # Errors
     /// The first invalid field, with a correction.
-    pub(super) fn check(&self) -> Result<(), InvalidDocument> {
+    pub(super) fn check(&self, is_new: bool) -> Result<(), InvalidDocument> {
         for (count, limit, name) in [
             (self.immutable_tags.len(), RULES_MAX, "immutable_tags"),
             (self.missing_content.len(), RULES_MAX, "missing_content"),
@@ -143,7 +145,7 @@ impl Settings {
             }
         }
         Rules::new(&self.rules()).map_err(|invalid| InvalidDocument(invalid.to_string()))?;
-        self.check_patterns()?;
+        self.check_patterns(is_new)?;
         for (number, name) in self.registry_names.iter().enumerate() {
             let canonical = registry_host::canonical(name).map_err(|error| error.to_string());
             let canonical = canonical.and_then(|canonical| match canonical == *name {
@@ -156,7 +158,7 @@ impl Settings {
             check_alias(alias).map_err(|reason| InvalidDocument(format!("aliases[{number}].{reason}")))?;
         }
         for (number, upstream) in self.upstreams.iter().enumerate() {
-            upstream.check().map_err(|reason| InvalidDocument(format!("upstreams[{number}].{reason}")))?;
+            upstream.check(is_new).map_err(|reason| InvalidDocument(format!("upstreams[{number}].{reason}")))?;
             if let Some(other) = self.upstreams[..number].iter().position(|other| other.overlaps(upstream)) {
                 let place = format_args!("upstreams[{number}].repositories");
                 return Err(invalid(place, format_args!("overlap with those of upstreams[{other}]")));
@@ -165,7 +167,7 @@ impl Settings {
         self.workloads.iter().try_for_each(|(resource, pointer)| check_workload(resource, pointer))
     }
 
-    fn check_patterns(&self) -> Result<(), InvalidDocument> {
+    fn check_patterns(&self, is_new: bool) -> Result<(), InvalidDocument> {
         let immutable = self.immutable_tags.iter().map(|rule| &rule.repositories).enumerate();
         let missing = self.missing_content.iter().map(|rule| &rule.repositories).enumerate();
         let untagged = self.collect_untagged.iter().map(|rule| &rule.repositories).enumerate();
@@ -175,9 +177,21 @@ impl Settings {
             .chain(untagged.map(|found| ("collect_untagged", found)))
             .chain(replicas.map(|found| ("replicas", found)));
         for (list, (number, pattern)) in all {
-            check_stars(pattern).map_err(|reason| {
-                invalid(format_args!("{list}[{number}].repositories"), format_args!("{pattern:?}: {reason}"))
-            })?;
+            let place = format_args!("{list}[{number}].repositories");
+            check_stars(pattern).map_err(|reason| invalid(place, format_args!("{pattern:?}: {reason}")))?;
+            if !is_new {
+                continue;
+            }
+            patterns::check(Names::Repositories, pattern).map_err(|reason| invalid(place, reason))?;
+            // This could be the name of a repository, but then somebody would have repeated the registry in it.
+            let own = self.registry_names.iter().find_map(|name| pattern.strip_prefix(name)?.strip_prefix('/'));
+            if let Some(path) = own {
+                return Err(invalid(place, format_args!("leave out the name of this registry: write {path:?}")));
+            }
+        }
+        for (number, rule) in self.immutable_tags.iter().enumerate().filter(|_| is_new) {
+            let place = format_args!("immutable_tags[{number}].tags");
+            patterns::check(Names::Tags, &rule.tags).map_err(|reason| invalid(place, reason))?;
         }
         Ok(())
     }
@@ -270,7 +284,7 @@ mod tests {
     }
 
     fn refusal(document: &str) -> String {
-        settings(document).check().expect_err("refused").to_string()
+        settings(document).check(true).expect_err("refused").to_string()
     }
 
     #[test]
@@ -296,6 +310,15 @@ mod tests {
             (r#"{"registry_names":["reg.example:443"]}"#, "registry_names[0]"),
             (r#"{"registry_names":["reg/x"]}"#, "registry_names[0]"),
             (r#"{"aliases":[{"images":"docker.io","repositories":"m/**"}]}"#, "aliases[0].images"),
+            (
+                r#"{"immutable_tags":[{"name":"a","repositories":"Prod/**","tags":"v*"}]}"#,
+                r#"immutable_tags[0].repositories: "Prod/**" matches nothing"#,
+            ),
+            (r#"{"immutable_tags":[{"name":"a","repositories":"a","tags":"rel, v*"}]}"#, r#"write "{rel,v*}""#),
+            (
+                r#"{"registry_names":["r.example"],"replicas":[{"repositories":"r.example/a/**","replicas":1}]}"#,
+                r#"replicas[0].repositories: leave out the name of this registry: write "a/**""#,
+            ),
             (r#"{"workloads":{"rollouts":"/spec"}}"#, "workloads"),
             (r#"{"workloads":{"a/rollouts":"spec"}}"#, "workloads.a/rollouts"),
         ] {
@@ -303,7 +326,7 @@ mod tests {
             assert!(refused.contains(place), "{odd}: {refused}");
         }
         let good = r#"{"aliases":[{"images":"docker.io/**","repositories":"m/**"},{"images":"quay.io/a/**","repositories":"q/**"}]}"#;
-        assert_eq!(settings(good).check(), Ok(()));
+        assert_eq!(settings(good).check(true), Ok(()));
     }
 
     #[test]

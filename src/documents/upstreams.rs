@@ -10,13 +10,12 @@ use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use reqwest::{Certificate, Url};
 use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use serde::Deserialize;
 
-use super::registry_host::DOCKER_HUB;
+use super::registry_host::{DOCKER_HUB, host_of, registry_of};
 use super::settings::{Alias, Settings, check_alias, check_time, duration};
 use super::yaml;
+use crate::pem::Pem;
 
 /// Where Docker Hub serves the images of `docker.io`.
 pub(crate) const DOCKER_HUB_URL: &str = "https://registry-1.docker.io";
@@ -73,19 +72,17 @@ impl Upstream {
         one.starts_with(other) || other.starts_with(one)
     }
 
-    /// Checks a new entry.
+    /// Checks an entry. Earlier releases accepted private keys in `ca`, so only those that it has if it `is_new` are refused.
     ///
     /// # Errors
     /// The first invalid field, with a correction.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self, is_new: bool) -> Result<(), String> {
         check_alias(&self.alias())?;
         check_time("fresh_for", self.fresh_for).map_err(|invalid| invalid.to_string())?;
         if !self.min_age.is_zero() {
             check_time("min_age", self.min_age).map_err(|invalid| invalid.to_string())?;
         }
-        if !self.has_valid_ca() {
-            return Err("ca: expected certificates in PEM format, beginning with -----BEGIN CERTIFICATE-----".into());
-        }
+        self.check_ca(is_new).map_err(|reason| format!("ca: {reason}"))?;
         match &self.url {
             Some(url) => registry_url(url).map(drop).map_err(|reason| format!("url: {reason}")),
             None => Ok(()),
@@ -111,19 +108,31 @@ impl Upstream {
         if self.ca.is_some() || !self.min_age.is_zero() { 4 } else { 3 }
     }
 
-    /// The certificates in `ca`.
+    /// The certificates in `ca`, which was checked before it was stored.
     ///
     /// # Errors
     /// They are not valid.
     pub(crate) fn authorities(&self) -> reqwest::Result<Vec<Certificate>> {
-        self.ca.as_ref().map_or(Ok(Vec::new()), |ca| Certificate::from_pem_bundle(ca.as_bytes()))
+        let pem = self.ca.as_ref().and_then(|ca| Pem::parse(ca.as_bytes()).ok());
+        let found = pem.and_then(|pem| pem.certificates().ok()).unwrap_or_default();
+        found.iter().map(|found| Certificate::from_der(found)).collect()
     }
 
-    fn has_valid_ca(&self) -> bool {
-        let Some(ca) = &self.ca else { return true };
+    fn check_ca(&self, is_new: bool) -> Result<(), String> {
+        let Some(ca) = &self.ca else { return Ok(()) };
+        let pem = Pem::parse(ca.as_bytes()).map_err(|invalid| invalid.to_string())?;
+        if is_new && pem.has_key() {
+            return Err(
+                "remove the private key: only certificates belong here, and everyone with the permission audit \
+                        can read them"
+                    .into(),
+            );
+        }
         let mut roots = RootCertStore::empty();
-        let mut found = CertificateDer::pem_slice_iter(ca.as_bytes());
-        found.all(|found| found.is_ok_and(|found| roots.add(found).is_ok())) && !roots.is_empty()
+        for found in pem.certificates().map_err(|invalid| invalid.to_string())? {
+            roots.add(found).map_err(|_| "a certificate is damaged: copy it again")?;
+        }
+        Ok(())
     }
 
     /// Its images under the names that they have here.
@@ -138,7 +147,7 @@ impl Upstream {
 
     /// The name of the registry, as in image references.
     pub(crate) fn registry(&self) -> &str {
-        self.images.split('/').next().unwrap_or_default()
+        registry_in(&self.images)
     }
 
     /// Its URL, without a slash at the end.
@@ -167,32 +176,98 @@ impl Upstream {
     }
 }
 
+/// Where the image is that a container runtime asks for by the name of a registry.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Named {
+    /// In this repository.
+    Here(RepositoryName),
+    /// In another registry, and no upstream covers it.
+    Elsewhere,
+    /// The settings do not mention the registry.
+    Unknown {
+        /// Its canonical name.
+        registry: String,
+        /// Whether the settings list names of this registry.
+        has_names: bool,
+    },
+}
+
+/// The settings about other registries.
+#[derive(Default)]
+struct InForce {
+    upstreams: Arc<[Upstream]>,
+    aliases: Vec<Alias>,
+    registry_names: Vec<String>,
+}
+
+impl InForce {
+    fn named(&self, namespace: &str, repository: &RepositoryName) -> Named {
+        let Ok(registry) = registry_of(namespace) else { return Named::Elsewhere };
+        let covering = self.upstreams.iter().filter_map(|upstream| {
+            let local = upstream.local(&registry, repository)?;
+            Some((upstream.images.len(), local))
+        });
+        // The most specific one.
+        if let Some((_, local)) = covering.max_by_key(|(length, _)| *length) {
+            return Named::Here(local);
+        }
+        let aliases = self.aliases.iter().filter(|alias| registry_in(&alias.images) == registry);
+        let is_copy = |alias: &Alias| repository.as_str().starts_with(alias.repositories.trim_end_matches("**"));
+        // Machines can be configured to ask for the copies by their own names, for example with `override_path`.
+        if self.registry_names.contains(&registry) || aliases.clone().any(is_copy) {
+            return Named::Here(repository.clone());
+        }
+        if aliases.count() > 0 || self.upstreams.iter().any(|upstream| upstream.registry() == registry) {
+            return Named::Elsewhere;
+        }
+        // Clients may use another port than images have.
+        match self.registry_names.iter().any(|name| host_of(name) == host_of(&registry)) {
+            true => Named::Here(repository.clone()),
+            false => Named::Unknown { registry, has_names: !self.registry_names.is_empty() },
+        }
+    }
+}
+
+/// The registry in a pattern such as `quay.io/team/**`.
+fn registry_in(images: &str) -> &str {
+    images.split('/').next().unwrap_or_default()
+}
+
 /// The upstreams that are in force. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Upstreams(Arc<Mutex<(u64, Arc<[Upstream]>)>>);
+pub(crate) struct Upstreams(Arc<Mutex<(u64, Arc<InForce>)>>);
 
 impl Upstreams {
-    /// All of them. They are only read again after the settings have changed.
+    /// They are only read again after the settings have changed.
+    fn in_force(&self, registry: &Registry) -> Result<Arc<InForce>, StorageError> {
+        let changed = registry.kind_revision("settings")?;
+        let (known, in_force) = self.0.lock().clone();
+        if known == changed {
+            return Ok(in_force);
+        }
+        let name: DocumentName = "settings".parse().map_err(|error| StorageError::corrupt(format!("{error}")))?;
+        let text = registry.document_at(&name, u64::MAX - 1)?.and_then(|(_, version)| version.text);
+        let in_force = match text.map(|text| yaml::<Settings>(&text)).transpose() {
+            Ok(settings) => {
+                let Settings { upstreams, aliases, registry_names, .. } = settings.unwrap_or_default();
+                InForce { upstreams: upstreams.into(), aliases, registry_names }
+            }
+            Err(error) => {
+                tracing::error!(%error, "this release does not understand the settings, so it fetches no images");
+                InForce::default()
+            }
+        };
+        let in_force = Arc::new(in_force);
+        *self.0.lock() = (changed, in_force.clone());
+        Ok(in_force)
+    }
+
+    /// All of them.
     ///
     /// # Errors
     /// Damaged data.
     pub(crate) fn all(&self, registry: &Registry) -> Result<Arc<[Upstream]>, StorageError> {
-        let changed = registry.kind_revision("settings")?;
-        let (known, upstreams) = self.0.lock().clone();
-        if known == changed {
-            return Ok(upstreams);
-        }
-        let name: DocumentName = "settings".parse().map_err(|error| StorageError::corrupt(format!("{error}")))?;
-        let text = registry.document_at(&name, u64::MAX - 1)?.and_then(|(_, version)| version.text);
-        let upstreams: Arc<[Upstream]> = match text.map(|text| yaml::<Settings>(&text)).transpose() {
-            Ok(settings) => settings.unwrap_or_default().upstreams.into(),
-            Err(error) => {
-                tracing::error!(%error, "this release does not understand the settings, so it fetches no images");
-                Arc::default()
-            }
-        };
-        *self.0.lock() = (changed, upstreams.clone());
-        Ok(upstreams)
+        Ok(self.in_force(registry)?.upstreams.clone())
     }
 
     /// The upstream of a repository, and its name there.
@@ -208,21 +283,17 @@ impl Upstreams {
         Ok(all.iter().find_map(|upstream| Some((upstream.clone(), upstream.remote(repository)?))))
     }
 
-    /// The repository here for one of another registry. Container runtimes name that registry in `ns`.
+    /// Where an image is. Container runtimes name its registry in `ns`.
     ///
     /// # Errors
     /// Damaged data.
-    pub(crate) fn local(
+    pub(crate) fn named(
         &self,
         registry: &Registry,
         namespace: &str,
         repository: &RepositoryName,
-    ) -> Result<Option<RepositoryName>, StorageError> {
-        let all = self.all(registry)?;
-        let found =
-            all.iter().filter_map(|upstream| Some((upstream.images.len(), upstream.local(namespace, repository)?)));
-        // The most specific one.
-        Ok(found.max_by_key(|(length, _)| *length).map(|(_, local)| local))
+    ) -> Result<Named, StorageError> {
+        Ok(self.in_force(registry)?.named(namespace, repository))
     }
 }
 
@@ -249,6 +320,32 @@ mod tests {
     }
 
     #[test]
+    fn an_image_that_no_upstream_covers_is_never_a_local_one() {
+        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        let in_force = |registry_names| InForce {
+            upstreams: [upstream(r#"{"images": "quay.io/team/**", "repositories": "quay/**"}"#)].into(),
+            aliases: vec![yaml(r#"{"images": "docker.io/**", "repositories": "mirror/**"}"#).expect("an alias")],
+            registry_names,
+        };
+        let here = |name: &str| Named::Here(name.parse().expect("a name"));
+        let named = |namespace: &str, repository: &str| {
+            in_force(names(&["reg.example"])).named(namespace, &repository.parse().expect("a name"))
+        };
+        assert_eq!(named("quay.io", "team/app"), here("quay/app"));
+        assert_eq!(named("Quay.io:443", "team/app"), here("quay/app"));
+        assert_eq!(named("quay.io", "x/y"), Named::Elsewhere);
+        assert_eq!(named("docker.io", "library/nginx"), Named::Elsewhere);
+        assert_eq!(named("docker.io", "mirror/library/nginx"), here("mirror/library/nginx"));
+        assert_eq!(named("reg.example", "x/y"), here("x/y"));
+        assert_eq!(named("reg.example:5000", "x/y"), here("x/y"));
+        assert_eq!(named("not a name", "x/y"), Named::Elsewhere);
+        for (known, has_names) in [(&["reg.example"][..], true), (&[], false)] {
+            let unknown = Named::Unknown { registry: "ghcr.io".to_owned(), has_names };
+            assert_eq!(in_force(names(known)).named("ghcr.io", &"x/y".parse().expect("a name")), unknown);
+        }
+    }
+
+    #[test]
     fn an_invalid_entry_is_refused_with_its_field() {
         for (document, said) in [
             (r#"{"images": "docker.io", "repositories": "hub/**"}"#, "images: "),
@@ -262,7 +359,7 @@ mod tests {
                 "ca: ",
             ),
         ] {
-            let refused = upstream(document).check().expect_err("refused");
+            let refused = upstream(document).check(true).expect_err("refused");
             assert!(refused.starts_with(said), "{document}: {refused}");
         }
     }

@@ -23,22 +23,27 @@ use tracing::Instrument as _;
 use super::body::strip_body;
 use super::connection::Connection;
 use super::error::{Code, HttpError};
+use super::mirror::Mirror;
 use super::origin::Origins;
 use super::readiness::Readiness;
 use super::record::{Audited, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
 use super::request_id;
 use super::route::{Answers, Route, is_page};
+use super::tls::Identity;
 use crate::access::{Access, Client, LoginError, OPERATOR, Reason, credentials, decode_basic, token};
 use crate::audit::AuditLog;
 use crate::config::{Auth, Config};
 use crate::documents::access::Permission;
-use crate::documents::upstreams::Upstreams;
 
 /// docker recognises a registry by this header.
 const DOCKER_DISTRIBUTION_API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
 
 /// The path on the peer port for upload requests that other nodes forward.
 pub(crate) const FORWARDED_UPLOADS: &str = "/peer/v1/uploads/";
+
+/// The header of a refusal by a node that cannot serve clients yet or any more. It has not begun with the request, so
+/// another node can be asked, also to change something.
+pub(crate) const FLOTILLA_NOT_READY: &str = "flotilla-not-ready";
 
 /// The header that names the actor of a forwarded upload.
 pub(crate) const FLOTILLA_ACTOR: &str = "flotilla-actor";
@@ -94,7 +99,7 @@ pub(crate) struct Guard {
     trusted_proxies: Vec<IpNet>,
     accepts_insecure: bool,
     origins: Origins,
-    upstreams: Upstreams,
+    mirror: Mirror,
     metrics: RequestMetrics,
 }
 
@@ -106,7 +111,9 @@ impl Guard {
         audit: Option<AuditLog>,
         metrics: RequestMetrics,
         config: &Config,
+        identity: Option<Arc<Identity>>,
     ) -> Self {
+        let mirror = Mirror::new(consensus.clone(), config, identity);
         Self {
             consensus,
             readiness,
@@ -115,7 +122,7 @@ impl Guard {
             trusted_proxies: config.trusted_proxies.clone(),
             accepts_insecure: config.auth == Auth::Insecure,
             origins: Origins::new(config),
-            upstreams: Upstreams::default(),
+            mirror,
             metrics,
         }
     }
@@ -217,7 +224,12 @@ impl Guard {
             // There is no way to log in here.
             Err(error) => error,
         };
-        let client = match self.access.identify(authorization, connection.address).await {
+        let identified = self.access.identify(authorization, connection.address).await;
+        // Until this node has all accounts, it takes right passwords for wrong ones.
+        if identified.is_err() {
+            self.check_caught_up()?;
+        }
+        let client = match identified {
             Ok(client) => client,
             Err(error @ (LoginError::InvalidToken | LoginError::Malformed)) => {
                 return Err(log_in(error.into(), Some("invalid_token")));
@@ -300,35 +312,62 @@ impl Guard {
         HeaderValue::try_from(challenge).ok()
     }
 
-    /// Container runtimes that use this registry as a mirror name the repository of another one, and that registry in
-    /// `ns`.
-    fn of_upstream(&self, route: Route, query: &str) -> Result<Route, HttpError> {
-        let Some(repository) = route.repository().filter(|_| query.contains("ns=")) else { return Ok(route) };
-        let namespace = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "ns");
+    /// Finds the repository here if a container runtime uses this registry as a mirror of another one.
+    fn of_upstream(&self, route: Route, request: &ServiceRequest) -> Result<Route, HttpError> {
+        let (Route::Tags(repository)
+        | Route::Manifest(repository, _)
+        | Route::Referrers(repository, _)
+        | Route::Blob(repository, _)) = &route
+        else {
+            return Ok(route);
+        };
+        let mut query = form_urlencoded::parse(request.query_string().as_bytes());
+        let namespace = query.find(|(name, value)| name == "ns" && !value.is_empty());
         let Some((_, namespace)) = namespace else { return Ok(route) };
-        let local = self.upstreams.local(self.consensus.registry(), &namespace, repository)?;
-        Ok(match local {
-            Some(local) => route.with_repository(local),
-            None => route,
-        })
+        match self.mirror.find(&namespace, repository, self.url(request))? {
+            Some(local) => Ok(route.with_repository(local)),
+            // Who may push here only changes what is here.
+            None if !request.method().is_safe() => Ok(route),
+            None => {
+                // Until then, this node may not know all upstreams.
+                self.check_readiness(&route)?;
+                let message = format!("no upstream of this registry covers {namespace}/{repository}");
+                Err(HttpError::not_found(Code::NameUnknown, message))
+            }
+        }
     }
 
     fn check_readiness(&self, route: &Route) -> Result<(), HttpError> {
-        if route.resource().answers == Answers::Always {
-            return Ok(());
+        let resource = route.resource();
+        if resource.answers == Answers::Always {
+            // There is no state to show yet, and there are no accounts to log in with.
+            return if resource.is_probe() { Ok(()) } else { self.check_membership() };
         }
         if self.readiness.is_stopping() && !finishes_upload(route) {
-            return Err(HttpError::unavailable("this node is stopping"));
+            return Err(not_ready("this node is stopping"));
         }
-        if self.consensus.members().is_empty() {
-            return Err(HttpError::unavailable("this node is not in a cluster yet: it is waiting for its peers"));
-        }
+        self.check_caught_up()
+    }
+
+    fn check_caught_up(&self) -> Result<(), HttpError> {
+        self.check_membership()?;
         // This node's state may be older than what it returned before its restart.
         if !self.readiness.is_started() {
-            return Err(HttpError::unavailable("this node has just started and is still catching up"));
+            return Err(not_ready("this node has just started and is still catching up"));
         }
         Ok(())
     }
+
+    fn check_membership(&self) -> Result<(), HttpError> {
+        if self.consensus.members().is_empty() {
+            return Err(not_ready("this node is not in a cluster yet: it is waiting for its peers"));
+        }
+        Ok(())
+    }
+}
+
+fn not_ready(reason: &str) -> HttpError {
+    HttpError::unavailable(reason).header(HeaderName::from_static(FLOTILLA_NOT_READY), HeaderValue::from_static("true"))
 }
 
 /// A stopping node finishes the uploads that it has begun, because no other node has their bytes.
@@ -342,7 +381,7 @@ pub(crate) async fn guard(
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<ResponseBody>, Error> {
-    let route = Route::parse(request.uri().path()).and_then(|route| guard.of_upstream(route, request.query_string()));
+    let route = Route::parse(request.uri().path()).and_then(|route| guard.of_upstream(route, &request));
     let is_stopping = guard.readiness.is_stopping();
     // Requests that are refused because the node is stopping must not delay the stop.
     let is_awaited = !is_stopping || route.as_ref().is_ok_and(finishes_upload);

@@ -7,6 +7,7 @@ pub(crate) mod freshness;
 pub(crate) mod guard;
 pub(crate) mod last_hour;
 pub(crate) mod memory;
+mod mirror;
 mod origin;
 pub(crate) mod pace;
 pub(crate) mod readiness;

@@ -118,6 +118,18 @@ pub(crate) static PAGES: &[Resource] = {
     ]
 };
 
+/// Routes of releases before 0.2, for scripts that still use them. They are not documented.
+static FORMER: &[Resource] = {
+    use Answers::CaughtUp;
+    &[
+        Resource::new("/api/v1/settings", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]),
+        Resource::new("/api/v1/policies", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/policies/{name}", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN), ("DELETE", ADMIN)]),
+        Resource::new("/api/v1/policies/{name}/history", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/policies/{name}/rollback", CaughtUp, &[("POST", ADMIN)]),
+    ]
+};
+
 /// Whether a path belongs to a web page.
 pub(crate) fn is_page(path: &str) -> bool {
     path == "/" || path == "/login" || path.starts_with("/ui/")
@@ -156,8 +168,11 @@ impl Route {
         // path must be matched from the right. actix-web's router cannot do that.
         let segments: Vec<&str> = path.strip_prefix('/').ok_or_else(HttpError::no_such_endpoint)?.split('/').collect();
         let ["v2", rest @ ..] = segments.as_slice() else {
-            let added =
-                ADDED.iter().chain(PAGES).find_map(|resource| Some((resource, matched(resource.path, &segments)?)));
+            let added = ADDED
+                .iter()
+                .chain(PAGES)
+                .chain(FORMER)
+                .find_map(|resource| Some((resource, matched(resource.path, &segments)?)));
             let (resource, repository) = added.ok_or_else(HttpError::no_such_endpoint)?;
             return Ok(Self::Added(resource, repository.map(|name| name.parse()).transpose()?));
         };

@@ -3,24 +3,28 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+};
 use rustls::sign::CertifiedKey;
-use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, Error, InconsistentKeys, RootCertStore, ServerConfig, SignatureScheme,
+};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::config::TlsFiles;
 use crate::peers::ClusterSecret;
+use crate::pem;
 use crate::timestamp::now;
 
 /// How often to check the files for changes. Kubernetes replaces symbolic links, which file events do not report.
@@ -77,7 +81,7 @@ impl Current {
         let Some(file) = &files.client_ca else {
             return Ok(Self { certificate, authorities: Vec::new(), callers: None, issuer: String::new(), services });
         };
-        let authorities = certificates(file)?;
+        let authorities = pem::certificates(file)?;
         let mut roots = RootCertStore::empty();
         for root in &authorities {
             roots.add(root.clone()).with_context(|| format!("invalid certificate authority: {}", file.display()))?;
@@ -103,9 +107,9 @@ impl ResolvesServerCert for Identity {
 struct Callers(Arc<Identity>);
 
 impl Callers {
-    fn now(&self) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
+    fn now(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
         let callers = self.0.current.read().callers.clone();
-        callers.ok_or_else(|| rustls::Error::General("there is no certificate authority for clients".into()))
+        callers.ok_or_else(|| Error::General("there is no certificate authority for clients".into()))
     }
 }
 
@@ -120,7 +124,7 @@ impl ClientCertVerifier for Callers {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
+    ) -> Result<ClientCertVerified, Error> {
         self.now()?.verify_client_cert(end_entity, intermediates, now)
     }
 
@@ -129,7 +133,7 @@ impl ClientCertVerifier for Callers {
         message: &[u8],
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+    ) -> Result<HandshakeSignatureValid, Error> {
         self.now()?.verify_tls12_signature(message, cert, dss)
     }
 
@@ -138,7 +142,7 @@ impl ClientCertVerifier for Callers {
         message: &[u8],
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+    ) -> Result<HandshakeSignatureValid, Error> {
         self.now()?.verify_tls13_signature(message, cert, dss)
     }
 
@@ -193,6 +197,14 @@ impl Identity {
         config
     }
 
+    /// Whether clients would accept the certificate for this host.
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
+        let current = self.current.read().certificate.clone();
+        let certificate = current.cert.first().and_then(|first| ParsedCertificate::try_from(first).ok());
+        let name = ServerName::try_from(host.trim_matches(['[', ']'])).ok();
+        certificate.zip(name).is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
+    }
+
     /// When the certificate expires, in seconds since the Unix epoch; 0 if that is unknown.
     pub(crate) fn ends_at(&self) -> u64 {
         let current = self.current.read().certificate.clone();
@@ -236,17 +248,24 @@ impl Identity {
     }
 }
 
+/// Reads the certificate and its key. What is wrong with a key is not repeated, because it could differ between two keys.
 fn certified_key(files: &TlsFiles) -> anyhow::Result<CertifiedKey> {
-    let certificates = certificates(&files.cert)?;
-    let key = PrivateKeyDer::from_pem_file(&files.key)
-        .with_context(|| format!("no valid private key in {}", files.key.display()))?;
+    let (cert, key) = (files.cert.display(), files.key.display());
+    let certificates = pem::certificates(&files.cert)?;
+    let private_key = pem::read(&files.key)?.private_key().with_context(|| key.to_string())?;
     let provider = CryptoProvider::get_default().context("no cryptography provider is installed")?;
-    let both = || format!("{} and {} do not match", files.cert.display(), files.key.display());
-    CertifiedKey::from_der(certificates, key, provider).with_context(both)
-}
-
-fn certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let name = || format!("no valid certificates in {}", file.display());
-    let read: Vec<_> = CertificateDer::pem_file_iter(file).and_then(Iterator::collect).with_context(name)?;
-    if read.is_empty() { Err(anyhow::anyhow!(name())) } else { Ok(read) }
+    let private_key = provider.key_provider.load_private_key(private_key).ok();
+    let private_key = private_key.with_context(|| {
+        format!(
+            "{key}: the private key is damaged or of an unknown type: use RSA, ECDSA with P-256 or P-384, or Ed25519"
+        )
+    })?;
+    let certified = CertifiedKey::new(certificates, private_key);
+    match certified.keys_match() {
+        Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(certified),
+        Err(Error::InconsistentKeys(_)) => Err(anyhow::anyhow!(
+            "{cert} and {key} do not match: the first certificate in {cert} must be the one for this key"
+        )),
+        Err(error) => Err(error).with_context(|| format!("{cert}: the first certificate is damaged")),
+    }
 }

@@ -19,7 +19,7 @@ use flotilla_raft::RepositoryName;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::api::PostParams;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Api, Client, Config};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
@@ -27,6 +27,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::documents::access::Permission;
+use crate::pem;
 pub(crate) use controller::Controller;
 pub(crate) use events::Notice;
 pub(crate) use installation::Installation;
@@ -115,7 +116,15 @@ async fn client(file: Option<&Path>) -> anyhow::Result<Option<Client>> {
     let mut config = match file {
         Some(file) => {
             let read = async {
-                Config::from_custom_kubeconfig(Kubeconfig::read_from(file)?, &KubeConfigOptions::default()).await
+                let found = Kubeconfig::read_from(file).map_err(|error| match error {
+                    // It quotes the lines around the mistake, which may have a token.
+                    KubeconfigError::Parse(error) => {
+                        let line = error.location().map_or(0, |location| location.line());
+                        anyhow::anyhow!("line {line} does not have the form of a kubeconfig file")
+                    }
+                    error => error.into(),
+                });
+                anyhow::Ok(Config::from_custom_kubeconfig(found?, &KubeConfigOptions::default()).await?)
             };
             read.await.with_context(|| format!("kubeconfig: {}", file.display()))?
         }
@@ -126,7 +135,8 @@ async fn client(file: Option<&Path>) -> anyhow::Result<Option<Client>> {
     };
     config.connect_timeout = Some(ANSWER_LIMIT);
     config.read_timeout = Some(ANSWER_LIMIT);
-    Client::try_from(config).context("cannot connect to the API server of Kubernetes").map(Some)
+    let client = Client::try_from(config).map_err(pem::without_content);
+    client.context("cannot connect to the API server of Kubernetes").map(Some)
 }
 
 impl Kubernetes {

@@ -70,12 +70,8 @@ impl Page {
     /// Reads `n` and `last`.
     ///
     /// # Errors
-    /// 400 if `n` is not a number, or if the list of an earlier revision is requested.
+    /// 400 if `n` is not a number.
     fn of(request: &HttpRequest) -> Result<Self, HttpError> {
-        if query(request, "revision").is_some() {
-            let message = "only manifests and the history of a tag can be read at an earlier revision, not lists";
-            return Err(HttpError::bad_request(Code::Unsupported, message));
-        }
         let limit = match query(request, "n") {
             None => PAGE_MAX,
             Some(n) => count(&n).ok_or_else(|| HttpError::bad_request(Code::Unsupported, "n must be a number"))?,

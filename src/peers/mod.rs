@@ -33,7 +33,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, DnsName};
 use socket2::{SockRef, Socket};
 
-pub(crate) use secret::{Purpose, Secret, decode, encode, generate};
+pub(crate) use secret::{Purpose, SECRET_LINE, Secret, decode, encode, generate};
 use tls::Keys;
 
 use crate::config::Config;
@@ -187,8 +187,8 @@ impl ClusterSecret {
 /// # Errors
 /// It cannot be read, or is invalid.
 pub(crate) fn read(file: &Path) -> anyhow::Result<Secret> {
-    let mut text = String::new();
-    let read = std::fs::File::open(file).and_then(|opened| opened.take(FILE_MAX).read_to_string(&mut text));
+    let mut text = Vec::new();
+    let read = std::fs::File::open(file).and_then(|opened| opened.take(FILE_MAX).read_to_end(&mut text));
     read.map_err(anyhow::Error::from).and_then(|_| Secret::parse(&text)).with_context(|| file.display().to_string())
 }
 

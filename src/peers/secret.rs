@@ -17,22 +17,18 @@ use rcgen::{
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::hmac;
 use rustls::crypto::ring::{default_provider, sign::any_eddsa_type};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
+use crate::pem::{self, Pem};
+
 /// The beginning of a secret line, for people and for programs that search for leaked secrets.
-const PREFIX: &str = "flotilla-secret:";
+pub(crate) const SECRET_LINE: &str = "flotilla-secret:";
 
 /// The most secret lines in a file. A rotation needs two.
 const LINES_MAX: usize = 8;
-
-const BEGIN_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
-const END_CERTIFICATE: &str = "-----END CERTIFICATE-----";
-
-const BEGIN_PRIVATE_KEY: &str = "-----BEGIN PRIVATE KEY-----";
 
 /// How long an issued certificate is valid.
 const LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -86,35 +82,30 @@ impl Secret {
     ///
     /// # Errors
     /// The error says what is wrong in which line, but never quotes a secret.
-    pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
-        let (mut peers, mut signing, mut pem, mut in_pem) = (Vec::new(), Vec::new(), String::new(), false);
-        for (line, number) in text.lines().map(str::trim_end).zip(1..) {
-            in_pem |= line.starts_with("-----BEGIN ");
-            if in_pem {
-                pem.extend([line, "\n"]);
-                in_pem = !line.starts_with("-----END ");
-            } else if !line.is_empty() {
-                let secret = decode(PREFIX, line).with_context(|| {
-                    format!("line {number} is damaged or not a secret line: copy the file again from another node")
-                })?;
-                peers.push(peer_key(&secret)?);
-                let [tokens, operator] = Purpose::ALL.map(|purpose| derived(&secret, purpose.label()));
-                signing.push([tokens?, operator?].map(|key| hmac::Key::new(hmac::HMAC_SHA256, &key)));
-            }
-        }
-        ensure!(!peers.is_empty(), "no line begins with `{PREFIX}`: is this a secret file?");
-        ensure!(peers.len() <= LINES_MAX, "more than {LINES_MAX} secret lines: delete those that are no longer used");
+    pub(crate) fn parse(text: impl AsRef<[u8]>) -> anyhow::Result<Self> {
         let incomplete =
             "the certificate authority at the end is missing or damaged: copy the file again from another node";
-        let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok().context(incomplete)?;
-        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok().context(incomplete)?;
-        CertifiedKey::from_der(vec![certificate], key, &default_provider())
+        let pem = Pem::parse(text.as_ref()).ok().context(incomplete)?;
+        let (mut peers, mut signing) = (Vec::new(), Vec::new());
+        for (number, line) in &pem.others {
+            let secret = decode(SECRET_LINE, line).with_context(|| {
+                format!("line {number} is damaged or not a secret line: copy the file again from another node")
+            })?;
+            peers.push(peer_key(&secret)?);
+            let [tokens, operator] = Purpose::ALL.map(|purpose| derived(&secret, purpose.label()));
+            signing.push([tokens?, operator?].map(|key| hmac::Key::new(hmac::HMAC_SHA256, &key)));
+        }
+        ensure!(!peers.is_empty(), "no line begins with `{SECRET_LINE}`: is this a secret file?");
+        ensure!(peers.len() <= LINES_MAX, "more than {LINES_MAX} secret lines: delete those that are no longer used");
+        let certificate = pem.certificates().ok().context(incomplete)?.swap_remove(0);
+        let key = pem.private_key().ok().context(incomplete)?;
+        let authority_key = KeyPair::try_from(&key).ok().context(incomplete)?;
+        // The reason could differ between two keys.
+        CertifiedKey::from_der(vec![certificate.clone()], key, &default_provider())
+            .ok()
             .context("the certificate and the private key of the certificate authority do not match")?;
-        let (begins, ends) = (pem.find(BEGIN_CERTIFICATE), pem.find(END_CERTIFICATE));
-        let authority = begins.zip(ends).and_then(|(begins, ends)| pem.get(begins..ends + END_CERTIFICATE.len()));
-        let authority = authority.context(incomplete)?.to_owned();
-        let authority_key = pem.find(BEGIN_PRIVATE_KEY).and_then(|begins| KeyPair::from_pem(&pem[begins..]).ok());
-        Ok(Self { signing, peers, authority, authority_key: authority_key.context(incomplete)? })
+        let authority = pem::write(&[certificate]).trim_end().to_owned();
+        Ok(Self { signing, peers, authority, authority_key })
     }
 
     /// Issues a server certificate for these names and addresses. Names that the authority is not valid for are left
@@ -124,8 +115,8 @@ impl Secret {
     /// The certificate cannot be created.
     pub(crate) fn issue(&self, names: &[String]) -> anyhow::Result<CertifiedKey> {
         let (valid, others): (Vec<String>, Vec<String>) = {
-            let authority = CertificateDer::from_pem_slice(self.authority.as_bytes())?;
-            let (_, authority) = X509Certificate::from_der(&authority)?;
+            let authority = Pem::parse(self.authority.as_bytes())?.certificates()?;
+            let (_, authority) = X509Certificate::from_der(&authority[0])?;
             names.iter().cloned().partition(|name| name.parse::<IpAddr>().is_ok() || is_permitted(&authority, name))
         };
         if !others.is_empty() {
@@ -180,7 +171,7 @@ pub(crate) fn generate(names: &[String]) -> anyhow::Result<String> {
     let secret: [u8; SECRET_BYTES] = rand::random();
     let key = KeyPair::generate()?;
     let authority = authority(names)?.self_signed(&key)?;
-    Ok(format!("{}\n{}{}", encode(PREFIX, &secret), authority.pem(), key.serialize_pem()))
+    Ok(format!("{}\n{}{}", encode(SECRET_LINE, &secret), authority.pem(), key.serialize_pem()))
 }
 
 fn authority(names: &[String]) -> anyhow::Result<CertificateParams> {
@@ -264,7 +255,7 @@ pub(super) mod tests {
         let (one, other) = (generate(&[]).expect("made"), generate(&["registry.example".into()]).expect("made"));
         let (one, other) = (Secret::parse(&one).expect("valid"), Secret::parse(&other).expect("valid"));
         assert_ne!(one.fingerprint(), other.fingerprint());
-        assert!(CertificateDer::from_pem_slice(one.authority.as_bytes()).is_ok());
+        assert!(Pem::parse(one.authority.as_bytes()).is_ok_and(|authority| authority.certificates().is_ok()));
         assert!(!one.authority.contains("PRIVATE"));
     }
 
@@ -291,11 +282,21 @@ pub(super) mod tests {
         let text = generate(&[]).expect("made");
         let typo = text.replacen("secret:", "secret:A", 1);
         for (damaged, line) in [(typo, 1), (format!("{text}password\n"), text.lines().count() + 1)] {
-            let refusal = format!("{:#}", Secret::parse(&damaged).expect_err("refused"));
+            let refusal = format!("{:#}", Secret::parse(damaged).expect_err("refused"));
             assert!(
                 refusal.starts_with(&format!("line {line} is damaged")) && !refusal.contains("password"),
                 "{refusal}"
             );
+        }
+    }
+
+    #[test]
+    fn a_line_that_was_appended_without_a_line_end_counts() {
+        let (one, other) = (generate(&[]).expect("made"), generate(&[]).expect("made"));
+        let appended = one.trim_end().to_owned() + other.lines().next().expect("a line");
+        let windows = format!("\u{feff}  {}", one.replace('\n', "\r\n"));
+        for (text, lines) in [(appended, 2), (windows, 1)] {
+            assert_eq!(Secret::parse(text).expect("valid").peers.len(), lines);
         }
     }
 

@@ -45,6 +45,8 @@ pub(crate) struct ExpiredTag {
     pub(crate) digest: Digest,
     /// When it last moved, in milliseconds since the Unix epoch.
     pub(crate) moved_ms: u64,
+    /// The revision at which it last moved to another manifest.
+    revision: u64,
     /// Why no rule keeps it.
     pub(crate) reason: Arc<str>,
 }
@@ -245,7 +247,7 @@ impl Upkeep {
             if self.is_companion(repository, &tag.tag)? {
                 return Ok(());
             }
-            newest.push(Reverse((tag.moved_ms, tag.tag.clone())));
+            newest.push(Reverse(position(&tag)));
             if newest.len() > kept.newest {
                 newest.pop();
             }
@@ -260,8 +262,7 @@ impl Upkeep {
             if runs || self.is_companion(repository, &tag.tag)? {
                 return Ok(());
             }
-            let is_newest =
-                oldest_kept.as_ref().is_some_and(|oldest| (tag.moved_ms, &tag.tag) >= (oldest.0, &oldest.1));
+            let is_newest = oldest_kept.as_ref().is_some_and(|oldest| position(&tag) >= *oldest);
             let is_kept = is_newest || kept.includes(&tag.tag, age) || rules.immutable(repository, &tag.tag).is_some();
             if is_kept || self.was_pulled(repository, kept, &tag.digest, tag.moved_ms)? {
                 Ok(())
@@ -346,9 +347,9 @@ impl Upkeep {
         loop {
             let page = registry.tag_records(repository, after.as_ref(), PAGE)?;
             after = page.last().map(|(tag, _)| tag.clone());
-            for (tag, TagRecord { digest, time_ms, .. }) in page {
+            for (tag, TagRecord { digest, time_ms, revision, .. }) in page {
                 let (repository, reason) = (repository.clone(), Arc::default());
-                each(ExpiredTag { repository, tag, digest, moved_ms: time_ms, reason })?;
+                each(ExpiredTag { repository, tag, digest, moved_ms: time_ms, revision, reason })?;
             }
             if after.is_none() {
                 return Ok(());
@@ -385,6 +386,12 @@ impl Upkeep {
     }
 }
 
+/// The place of a tag among those of its repository, from the oldest to the newest. Several may move in the same
+/// millisecond, such as those of an import, and one log entry may move several.
+fn position(tag: &ExpiredTag) -> (u64, u64, Tag) {
+    (tag.moved_ms, tag.revision, tag.tag.clone())
+}
+
 /// The manifest to which a tag belongs, if it follows the convention for signatures and other companions of an image:
 /// `sha256-<hex>`, perhaps with a suffix such as `.sig`. Such a tag is needed as long as the manifest is there.
 fn companion_of(tag: &Tag) -> Option<Digest> {
@@ -396,6 +403,18 @@ fn companion_of(tag: &Tag) -> Option<Digest> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn of_tags_that_moved_at_the_same_time_the_one_of_the_later_revision_is_newer() {
+        let position = |tag: &str, moved_ms, revision| {
+            let (repository, tag) = ("app".parse().unwrap(), tag.parse().unwrap());
+            let digest = Digest::of(flotilla_storage::Algorithm::Sha256, b"");
+            position(&ExpiredTag { repository, tag, digest, moved_ms, revision, reason: Arc::default() })
+        };
+        assert!(position("1.9.0", 5, 7) < position("1.10.0", 5, 8));
+        assert!(position("1.10.0", 5, 8) < position("1.8.0", 6, 7), "it was pushed again");
+        assert!(position("a", 5, 8) < position("b", 5, 8));
+    }
 
     #[test]
     fn signatures_belong_to_their_image() {

@@ -386,7 +386,11 @@ pub(crate) fn credentials(file: &Path, image: &str) -> anyhow::Result<Option<Str
         Some(variable) => std::env::var(variable).map(String::into_bytes).with_context(named)?,
         None => std::fs::read(file).with_context(named)?,
     };
-    let DockerConfig { auths, creds_store } = serde_json::from_slice(&text).with_context(named)?;
+    // The error of serde may quote a password.
+    let parsed = serde_json::from_slice(&text).map_err(|error| {
+        anyhow::anyhow!("{}, line {}: expected the format that `docker login` writes", file.display(), error.line())
+    });
+    let DockerConfig { auths, creds_store } = parsed?;
     ensure!(creds_store.is_none(), "{}: credential helpers (credsStore) are not supported", file.display());
     let place = |key: &str| {
         let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');

@@ -131,6 +131,11 @@ impl Problem {
         self.is_missing() || self.status == StatusCode::BAD_GATEWAY.as_u16()
     }
 
+    /// Whether the registry limits how much a client may ask.
+    pub(crate) fn is_limit(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS.as_u16()
+    }
+
     /// How long the registry wants no requests, if it says so in seconds.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.retry_after.as_ref()?.parse().ok().map(Duration::from_secs)
@@ -138,7 +143,7 @@ impl Problem {
 
     /// Whether the registry may answer later.
     pub(crate) fn is_temporary(&self) -> bool {
-        !self.is_final() || self.status == StatusCode::TOO_MANY_REQUESTS.as_u16()
+        !self.is_final() || self.is_limit()
     }
 }
 

@@ -42,9 +42,16 @@ pub fn inspect(dir: &Path) -> Result<bool, StorageError> {
     let (found, release) = parse_format(&bytes)
         .ok_or_else(|| StorageError::corrupt(format!("{} is not a format file", path.display())))?;
     if found != DATA_FORMAT {
+        let copy = match found < DATA_FORMAT {
+            true => {
+                ". To keep the images, do both, on different ports, and copy them: \
+                 `flotilla import http://OLD-NODE:5000 --url https://NEW-NODE:5000`"
+            }
+            false => "",
+        };
         let what = format!(
             "Flotilla {release} wrote the data directory {} in format {found}, but Flotilla {RELEASE} uses format \
-             {DATA_FORMAT}: run Flotilla {release} on this node, or give it an empty data directory",
+             {DATA_FORMAT}: run Flotilla {release} on this node, or give it an empty data directory{copy}",
             dir.display()
         );
         return Err(StorageError::Incompatible { what });
@@ -111,7 +118,9 @@ mod tests {
         assert!(
             newer.contains("Flotilla 7.0.1 wrote") && newer.contains("in format 9") && newer.contains("uses format 2")
         );
-        assert!(refusal("flotilla 1\n").contains("run Flotilla 0.1.0"));
+        assert!(!newer.contains("flotilla import"), "{newer}");
+        let older = refusal("flotilla 1\n");
+        assert!(older.contains("run Flotilla 0.1.0") && older.contains("`flotilla import http://OLD-NODE"), "{older}");
         std::fs::write(data.join(FORMAT_FILE), "flotilla 2\nrelease 0.2.99\n").unwrap();
         check(&data).unwrap();
         assert!(

@@ -4,7 +4,7 @@
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use crate::durable_file;
@@ -27,12 +27,13 @@ pub(crate) struct Options {
     pub(crate) cache_bytes: u64,
 }
 
-/// An open sled database. After the first error or panic, every call returns `Closed`.
+/// An open sled database. After the first error or panic, every call returns `Closed`, and [`Database::failure`] has the
+/// reason.
 pub(crate) struct Database {
     // `None` only while dropping.
     db: Option<sled::Db>,
     path: PathBuf,
-    failed: AtomicBool,
+    failure: OnceLock<StorageError>,
 }
 
 impl Database {
@@ -59,7 +60,7 @@ impl Database {
         };
         // sled creates its files without syncing their directory.
         durable_file::sync_folder(path)?;
-        Ok(Database { db: Some(db), path: path.to_path_buf(), failed: AtomicBool::new(false) })
+        Ok(Database { db: Some(db), path: path.to_path_buf(), failure: OnceLock::new() })
     }
 
     /// Runs sled code. An error or a panic closes this database permanently.
@@ -69,12 +70,12 @@ impl Database {
         work: impl FnOnce(&sled::Db) -> sled::Result<T>,
     ) -> Result<T, StorageError> {
         let db = match &self.db {
-            Some(db) if !self.failed.load(Ordering::Acquire) => db,
+            Some(db) if self.failure.get().is_none() => db,
             _ => return Err(StorageError::Closed),
         };
         caught(&self.path, doing, || work(db)).inspect_err(|error| {
-            self.failed.store(true, Ordering::Release);
             tracing::error!(%error, "the database is closed");
+            self.close(error.clone());
         })
     }
 
@@ -90,11 +91,17 @@ impl Database {
 
     /// For calls that do not use sled: they must also fail after the first error.
     pub(crate) fn check_open(&self) -> Result<(), StorageError> {
-        if self.failed.load(Ordering::Acquire) { Err(StorageError::Closed) } else { Ok(()) }
+        self.failure.get().map_or(Ok(()), |_| Err(StorageError::Closed))
     }
 
-    pub(crate) fn close(&self) {
-        self.failed.store(true, Ordering::Release);
+    /// Closes it permanently. If it is already closed, the first reason remains.
+    pub(crate) fn close(&self, reason: StorageError) {
+        let _ = self.failure.set(reason);
+    }
+
+    /// Fails with the reason if it is closed.
+    pub(crate) fn failure(&self) -> Result<(), StorageError> {
+        self.failure.get().map_or(Ok(()), |reason| Err(reason.clone()))
     }
 }
 
@@ -182,5 +189,6 @@ mod tests {
         assert!(matches!(result, Err(StorageError::Sled { message, .. }) if message.contains("on purpose")));
         let after = database.run("reading", |db| db.get(b"key"));
         assert!(matches!(after, Err(StorageError::Closed)));
+        assert!(matches!(database.failure(), Err(StorageError::Sled { doing: "testing", .. })), "the first reason");
     }
 }

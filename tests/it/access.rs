@@ -241,7 +241,9 @@ fn an_access_token_is_worth_no_more_than_its_account() -> Result<()> {
         }
         root.apply(RULES).await?;
         pulls(&pull).await?.expect(&[200])?;
-        // So is a token whose user has a new password, or was deleted and created again.
+        regroup(root, "user/reader").await?;
+        pulls(&pull).await?.expect(&[200])?;
+        // A token whose user has a new password, or was deleted and created again, ends at once.
         add(cluster, &["user", "password", "reader"]).await?;
         pulls(&pull).await?.expect(&[401])?;
         reader.manifest("team/app", "v1").await?.expect(&[401])?;
@@ -250,6 +252,84 @@ fn an_access_token_is_worth_no_more_than_its_account() -> Result<()> {
         pulls(&pull).await?.expect(&[401])?;
         Ok(())
     })
+}
+
+#[test]
+fn a_push_continues_while_its_robot_gets_a_new_token() -> Result<()> {
+    on_protected(async |cluster, root| {
+        let robot = cluster.client().logged_in("ci", &add(cluster, &["robot", "add", "ci"]).await?);
+        let push = token(&robot, &["repository:team/app:pull,push"]).await?;
+        let pusher = cluster.client().authorized(&format!("Bearer {push}"));
+        let location = pusher.open_upload("team/app").await?;
+        let continues = async |status: u16| {
+            for node in 0..3 {
+                pusher.only(node).patch(&location, None, Bytes::from_static(b"x")).await?.expect(&[status])?;
+            }
+            Ok::<_, anyhow::Error>(())
+        };
+        continues(202).await?;
+        add(cluster, &["robot", "token", "ci"]).await?;
+        continues(202).await?;
+        regroup(root, "robot/ci").await?;
+        continues(202).await?;
+        // Now the robot's token has ended, and with it everything that it was exchanged for.
+        add(cluster, &["robot", "token", "ci"]).await?;
+        continues(401).await?;
+        robot.get("/v2/").await?.expect(&[401])?;
+        Ok(())
+    })
+}
+
+/// Puts an account into a group.
+async fn regroup(root: &Client, account: &str) -> Result<()> {
+    let document = root.get(&format!("/api/v1/documents/{account}")).await?.expect(&[200])?.text();
+    let changed = document.replace("groups: []", "groups: [builders]");
+    ensure!(changed != document, "{document}");
+    root.apply(&changed).await?;
+    Ok(())
+}
+
+#[test]
+fn an_access_token_expires_with_the_robots_token() -> Result<()> {
+    on_protected(async |cluster, _| {
+        let robot = add(cluster, &["robot", "add", "ci", "--expires", "10s"]).await?;
+        let pull = token(&cluster.client().logged_in("ci", &robot), &["repository:team/app:pull"]).await?;
+        let puller = cluster.client().authorized(&format!("Bearer {pull}"));
+        puller.manifest("team/app", "v1").await?.expect(&[404])?;
+        until_ok(SOON, "it has expired", async || Ok(puller.manifest("team/app", "v1").await?.expect(&[401])?)).await?;
+        Ok(())
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_waits_for_its_cluster_calls_no_password_wrong() -> Result<()> {
+    let mut cluster = Cluster::start(Options { nodes: 1, auth: true, ..Options::default() }).await?;
+    let result = waits_for_its_cluster(&mut cluster).await;
+    cluster.judged(result)
+}
+
+async fn waits_for_its_cluster(cluster: &mut Cluster) -> Result<()> {
+    let user = format!("root:{}", add(cluster, &["user", "add", "root", "--admin"]).await?);
+    // Nobody listens on the port of discard, so it is not taken in.
+    let waiting = cluster.add(&["--peer-advertise", "127.0.0.1:9"])?.url.clone();
+    let client = cluster.client().only(1);
+    until_ok(SOON, "it has started", async || Ok(client.get("/startupz").await?.expect(&[200])?)).await?;
+    let (name, password) = user.split_once(':').context("a password")?;
+    for client in [client.logged_in(name, password), client] {
+        let refused = client.get("/api/v1/cluster").await?.expect(&[503])?;
+        ensure!(refused.text().contains("not in a cluster yet"), "{}", refused.text());
+    }
+    let (secret, urls) = (cluster.secret_file(), format!("{waiting},{}", cluster.node(0).url));
+    let logins = [["--user", &user], ["--secret-file", secret.to_str().context("a path")?]];
+    for (login, new) in logins.iter().zip(["user1", "user2"]) {
+        for command in [&["cluster", "status"][..], &["repository", "list"], &["user", "add", new]] {
+            let (done, said) = flotilla(&[command, &["--url", &urls], login].concat()).await?;
+            ensure!(done, "{command:?} {}: {said}", login[0]);
+        }
+        let (done, said) = flotilla(&[&["cluster", "status", "--url", &waiting], &login[..]].concat()).await?;
+        ensure!(!done && said.contains("not in a cluster yet"), "{said}");
+    }
+    Ok(())
 }
 
 #[test]

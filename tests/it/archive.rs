@@ -1,5 +1,6 @@
 //! Exports and imports, with two clusters.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -14,7 +15,7 @@ use chaos_tests::{ports, tools};
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::fixture::{RUNTIME, SOON, flotilla, push_small};
+use crate::fixture::{RUNTIME, SOON, flotilla, on_cluster_with, push_small, tags_of};
 
 const MIB: usize = 1 << 20;
 
@@ -262,5 +263,126 @@ fn a_registry_is_restored_from_a_bucket() -> Result<()> {
         ensure!(said.contains("changed 2 tags"), "{said}");
         target.client().verify(&pushed).await?;
         Ok(target.client().verify(&second).await?)
+    })
+}
+
+/// Makes one rule cover all repositories.
+async fn retain(cluster: &Cluster, rule: &str) -> Result<()> {
+    cluster.client().apply(&format!("kind: retention\nrules:\n- {{repositories: '**', {rule}}}\n")).await?;
+    Ok(())
+}
+
+async fn delete_expired_tags(cluster: &Cluster) -> Result<()> {
+    let (done, said) = flotilla(&["retention", "run", "--url", &cluster.node(0).url]).await?;
+    ensure!(done, "{said}");
+    Ok(())
+}
+
+#[test]
+fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        for release in ["1.8.0", "1.9.0", "1.10.0", "1.11.0", "1.12.0"] {
+            push_small(cluster, "app", release).await?;
+        }
+        let folder = tempfile::tempdir()?;
+        let archive = folder.path().join("archive");
+        let name = archive.to_str().context("a path")?;
+        export(cluster, &[name]).await?;
+        let (client, newest) = (cluster.client(), ["1.10.0", "1.11.0", "1.12.0"]);
+        client.delete("/api/v1/repositories/app").await?.expect(&[200])?;
+        let (done, said) = import(cluster, &[name]).await?;
+        ensure!(done, "{said}");
+        retain(cluster, "keep_newest: 3").await?;
+        delete_expired_tags(cluster).await?;
+        ensure!(tags_of(&client, "app").await? == newest);
+
+        // Releases that come back must not displace newer ones that are still here.
+        let (done, said) = import(cluster, &[name]).await?;
+        ensure!(done && said.contains("changed 2 tags"), "{said}");
+        delete_expired_tags(cluster).await?;
+        ensure!(tags_of(&client, "app").await? == newest);
+
+        // Ages count from the import, even if the images are from last century. Pulls have been recorded for a minute now.
+        let index = std::fs::read_to_string(archive.join("index.json"))?;
+        let mut parts = index.split("\"flotilla.pushed\":\"");
+        let first = parts.next().context("an index")?.to_owned();
+        let old: Vec<_> = parts.map(|rest| format!("\"flotilla.pushed\":\"1999{}", &rest[4..])).collect();
+        ensure!(old.len() == 5, "{index}");
+        std::fs::write(archive.join("index.json"), first + &old.concat())?;
+        client.delete("/api/v1/repositories/app").await?.expect(&[200])?;
+        let (done, said) = import(cluster, &[name]).await?;
+        ensure!(done && said.contains("changed 5 tags"), "{said}");
+        for rule in ["keep_for: 30s", "keep_pulled: 30s"] {
+            retain(cluster, rule).await?;
+            delete_expired_tags(cluster).await?;
+            ensure!(tags_of(&client, "app").await?.len() == 5, "{rule}");
+        }
+        Ok(())
+    })
+}
+
+/// Writes an archive with one image under many names. `tags`: the name of each, and when it was pushed.
+fn write_archive(folder: &Path, image: &Image, tags: impl Iterator<Item = (String, Option<String>)>) -> Result<()> {
+    let blobs = folder.join("blobs/sha256");
+    std::fs::create_dir_all(&blobs)?;
+    for blob in image.blobs.iter().chain([&image.manifest]) {
+        std::fs::write(blobs.join(sha256(blob).replace("sha256:", "")), blob)?;
+    }
+    let manifests = tags.map(|(name, pushed)| {
+        let mut manifest = descriptor(OCI_MANIFEST, &image.manifest);
+        manifest["annotations"] = json!({"org.opencontainers.image.ref.name": name});
+        if let Some(pushed) = pushed {
+            manifest["annotations"]["flotilla.pushed"] = pushed.into();
+        }
+        manifest
+    });
+    let index = json!({"schemaVersion": 2, "manifests": manifests.collect::<Vec<_>>()});
+    Ok(std::fs::write(folder.join("index.json"), index.to_string())?)
+}
+
+#[test]
+fn an_interrupted_import_keeps_the_order_of_more_than_a_thousand_tags() -> Result<()> {
+    const TAGS: usize = 1_200;
+    const NEWEST: usize = 100;
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let folder = tempfile::tempdir()?;
+        let archive = folder.path().to_str().context("a path")?;
+        // Their names say nothing about their order.
+        let commits: Vec<_> = (0..TAGS).map(|number| sha256(&number.to_le_bytes())[7..19].to_owned()).collect();
+        let time = |number: usize| format!("2025-01-01T00:{:02}:{:02}.000Z", number / 60, number % 60);
+        let mut tags: Vec<_> =
+            commits.iter().enumerate().map(|(number, tag)| (format!("big:{tag}"), Some(time(number)))).collect();
+        for team in ["a", "b", "c"] {
+            // As in an archive of an earlier release.
+            tags.extend((1..=12).map(|minor| (format!("{team}/app:1.{minor}"), None)));
+        }
+        tags.sort();
+        write_archive(folder.path(), &Image::random(&mut rand::rng(), &[1_000]), tags.into_iter())?;
+
+        let (client, url) = (cluster.client(), &cluster.node(0).url);
+        let mut command = std::process::Command::new(binary()?);
+        command.args(["import", archive, "--url", url]);
+        let mut first = Process::start(command)?;
+        until_ok(SOON, "some tags are there", async || {
+            ensure!(first.ended()?.is_none(), "the import ended before it was killed");
+            ensure!(tags_of(&client, "big").await?.len() > NEWEST);
+            Ok(())
+        })
+        .await?;
+        drop(first);
+        let (done, said) = import(cluster, &[archive]).await?;
+        ensure!(done && !said.contains("changed 0 tags"), "{said}");
+        ensure!(tags_of(&client, "big").await?.len() == TAGS);
+
+        retain(cluster, &format!("keep_newest: {NEWEST}")).await?;
+        delete_expired_tags(cluster).await?;
+        let kept: BTreeSet<_> = tags_of(&client, "big").await?.into_iter().collect();
+        ensure!(kept == commits[TAGS - NEWEST..].iter().cloned().collect(), "{kept:?}");
+        retain(cluster, "keep_newest: 3").await?;
+        delete_expired_tags(cluster).await?;
+        for team in ["a", "b", "c"] {
+            ensure!(tags_of(&client, &format!("{team}/app")).await? == ["1.10", "1.11", "1.12"]);
+        }
+        Ok(())
     })
 }

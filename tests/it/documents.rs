@@ -2,9 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::client::Method;
+use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{each, flotilla, is_error, on_cluster, on_own_cluster, want};
+use crate::fixture::{SOON, each, flotilla, is_error, on_cluster, on_own_cluster, push_small, tags_of, want};
 
 const ALL: &str = "/api/v1/documents";
 
@@ -131,6 +132,70 @@ fn a_folder_describes_a_whole_registry() -> Result<()> {
         write("policies.yaml", &format!("{}rule: []\n", policy("one", "audit")))?;
         let said = run(&["apply", "-f", &place], false).await?;
         ensure!(said.contains("policies.yaml") && said.contains("`rule`") && said.contains("line 5"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn patterns_that_protect_nothing_are_refused_with_a_correction() -> Result<()> {
+    on_cluster(async |cluster| {
+        let client = &each(cluster)[0];
+        let (immutable, denied) = (
+            |rule: &str| {
+                format!("kind: settings\nregistry_names: [reg.example]\nimmutable_tags: [{{name: a, {rule}}}]\n")
+            },
+            |image: &str| policy("evil", "enforce") + &format!("rules: [{{images: ['{image}'], verb: deny}}]\n"),
+        );
+        for (document, correction) in [
+            ("kind: retention\nrules: [{repositories: '**', keep_tags: ['v*, latest']}]\n".into(), "{v*,latest}"),
+            (immutable("repositories: 'Prod/**', tags: 'v*'"), "prod/**"),
+            (immutable("repositories: 'reg.example/prod/**', tags: 'v*'"), "prod/**"),
+            (immutable("repositories: 'prod/**', tags: 'app:r*'"), "r*"),
+            (denied("quay.io/evil/"), "quay.io/evil/**"),
+            (denied("quay.io/evil/app:v1 "), "v1"),
+            ("kind: access\nrules: [{who: [anonymous], may: pull, repositories: [/public/**]}]\n".into(), "public/**"),
+        ] {
+            let refused = want(client, Method::PUT, ALL, &[], document.clone(), &[400]).await?;
+            let message = refused.json()["errors"][0]["message"].as_str().context("a message")?.to_owned();
+            ensure!(message.ends_with(&format!("write {correction:?}")), "{document}: {message}");
+        }
+        Ok(())
+    })
+}
+
+/// Release 0.11 accepted such documents, and backups have them.
+#[test]
+fn a_stored_document_stays_in_force_and_deletes_nothing_that_it_names() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let stored = "kind: retention\nrules: [{repositories: '**', keep_newest: 1, keep_tags: ['v*, latest']}]\n";
+        let denial = policy("evil", "enforce") + "rules: [{images: ['quay.io/evil/'], verb: deny}]\n";
+        let both = format!("{stored}---\n{denial}");
+        let client = cluster.client();
+        want(&client, Method::PUT, &format!("{ALL}?restore=true"), &[], both, &[200]).await?;
+        for tag in ["v1", "latest", "old", "v2", "new"] {
+            push_small(cluster, "shop/app", tag).await?;
+        }
+        let url = cluster.node(0).url.clone();
+        let (done, said) = flotilla(&["retention", "run", "--url", &url]).await?;
+        ensure!(done, "{said}");
+        ensure!(tags_of(&client, "shop/app").await? == ["latest", "new", "v1", "v2"]);
+        until_ok(SOON, "the log names the documents", async || {
+            for name in ["retention/default", "policy/evil"] {
+                let log = cluster.node(0).log();
+                ensure!(log.lines().any(|line| line.contains("matches nothing") && line.contains(name)), "{log}");
+            }
+            Ok(())
+        })
+        .await?;
+        // Restarts and rollbacks do not depend on what this release would accept.
+        let revision = client.get(&format!("{ALL}/retention/default/history")).await?.expect(&[200])?.json();
+        let revision = json!({"revision": revision["versions"][0]["revision"]}).to_string();
+        client.delete(&format!("{ALL}/retention/default")).await?.expect(&[200])?;
+        want(&client, Method::POST, &format!("{ALL}/retention/default/rollback"), &[], revision, &[200]).await?;
+        cluster.node(0).stop().await?;
+        cluster.node(0).restart()?;
+        cluster.wait_ready(SOON).await?;
+        ensure!(each(cluster)[0].get(&format!("{ALL}/retention/default")).await?.expect(&[200])?.text() == stored);
         Ok(())
     })
 }

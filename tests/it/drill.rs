@@ -4,11 +4,12 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::client::Client;
-use chaos_tests::cluster::binary;
+use chaos_tests::cluster::{Node, binary};
 use chaos_tests::dev::{Dev, free_base};
 use serde_json::Value;
 
-use crate::fixture::flotilla;
+use crate::access::on_protected;
+use crate::fixture::{add, flotilla};
 
 /// Runs a drill to its end, which must be that status; what it printed on standard output and standard error.
 async fn drill(url: &str, arguments: &[&str], status: i32) -> Result<[String; 2]> {
@@ -42,7 +43,8 @@ async fn a_crash_of_the_leader_is_rehearsed_and_judged_by_the_objectives() -> Re
     for phase in ["before", "during", "after"] {
         ensure!(count(&format!("/operations/0/{phase}/p50_ms")) > 0.0, "no pushes {phase}: {report:#}");
     }
-    nothing_left(&urls, report["run"].as_str().context("run")?).await?;
+    let clients: Vec<Client> = urls.iter().map(|url| Client::new(vec![url.clone()])).collect();
+    nothing_left(&clients, report["run"].as_str().context("run")?).await?;
 
     let impossible = ["--duration", "1s", "--objective", "push-gap=1ms", "--", "true"];
     let [report, _] = drill(&urls[1], &impossible, 1).await?;
@@ -53,15 +55,59 @@ async fn a_crash_of_the_leader_is_rehearsed_and_judged_by_the_objectives() -> Re
 }
 
 /// The drill's repositories hold no tag any more.
-async fn nothing_left(urls: &[String], run: &str) -> Result<()> {
-    for url in urls {
+async fn nothing_left(clients: &[Client], run: &str) -> Result<()> {
+    for client in clients {
         for name in ["app-0", "app-3", "moving"] {
-            let reply = Client::new(vec![url.clone()]).get(&format!("/v2/drill/{run}/{name}/tags/list")).await?;
+            let reply = client.get(&format!("/v2/drill/{run}/{name}/tags/list")).await?.expect(&[200, 404])?;
             let tags = reply.json()["tags"].as_array().cloned().unwrap_or_default();
             ensure!(tags.is_empty(), "{}: {}", reply.request, reply.text());
         }
     }
     Ok(())
+}
+
+#[test]
+fn a_drill_logs_in_like_every_other_command() -> Result<()> {
+    on_protected(async |cluster, root| {
+        let rules = "kind: access
+rules:
+- {who: ['user:tester', 'user:pusher'], may: audit}
+- {who: ['user:pusher'], may: push, repositories: ['drill/**']}
+- {who: ['user:tester'], may: manage, repositories: ['drill/**']}
+";
+        root.apply(rules).await?;
+        let url = &cluster.node(0).url;
+        let user = async |name: &str| anyhow::Ok(format!("{name}:{}", add(cluster, &["user", "add", name]).await?));
+        let leader = cluster.status(cluster.node(0)).await?.leader.context("a leader")?.name;
+        let leader =
+            cluster.nodes().iter().find(|node| node.name == leader).and_then(Node::pid).context("its process")?;
+        let hang = format!("kill -STOP {leader}; sleep 3; kill -CONT {leader}");
+        let (tester, secret) = (user("tester").await?, cluster.secret_file());
+        let secret = secret.to_str().context("a path")?;
+        for login in [["--user", &tester], ["--secret-file", secret]] {
+            let harm = ["--json", "--duration", "1s", "--", "sh", "-c", &hang];
+            let [report, said] = drill(url, &[&login[..], &harm].concat(), 0).await?;
+            let report: Value = serde_json::from_str(&report)?;
+            ensure!(report["read_back"]["nodes"] == 3 && report["read_back"]["lost"] == 0, "{report:#}");
+            ensure!(report["read_back"]["pushes"].as_u64() > Some(20), "{report:#}");
+            ensure!(!said.contains("cannot delete"), "{said}");
+            let clients: Vec<Client> = (0..3).map(|node| root.only(node)).collect();
+            nothing_left(&clients, report["run"].as_str().context("run")?).await?;
+        }
+        // Who may not run a drill learns it before it waits for anything.
+        let (pusher, nobody) = (user("pusher").await?, user("nobody").await?);
+        let denied: [(&[&str], &str); 4] = [
+            (&["--user", &pusher], "needs the permissions `audit`, and `manage` for the repositories drill/**"),
+            (&["--user", &nobody], "user:nobody may not do this: it needs the permission audit"),
+            (&["--user", "tester:wrong-password"], "wrong name or password"),
+            (&[], "log in first"),
+        ];
+        for (login, reason) in denied {
+            let [_, said] = drill(url, &[login, &["--", "true"]].concat(), 2).await?;
+            ensure!(said.contains(reason) && !said.contains("waiting"), "{login:?}: {said}");
+        }
+        Ok(())
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

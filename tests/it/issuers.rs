@@ -110,6 +110,14 @@ rules:
         let pull = token(&alice, &["repository:payments/app:pull"]).await?;
         let bearer = cluster.client().authorized(&format!("Bearer {pull}"));
         bearer.manifest("payments/app", "v1").await?.expect(&[200])?;
+        // Another group of the issuer does not concern her. What made her a member of this one does.
+        let others = documents.replace("groups: [{", "groups: [{name: others, claims: {teams: others}}, {");
+        root.apply(&others).await?;
+        bearer.manifest("payments/app", "v1").await?.expect(&[200])?;
+        root.apply(&others.replace("teams: payments", "teams: none")).await?;
+        bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
+        root.apply(&others).await?;
+        bearer.manifest("payments/app", "v1").await?.expect(&[200])?;
         root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
         bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
         alice.get("/v2/").await?.expect(&[401, 429])?;

@@ -123,7 +123,7 @@ fn c35_parameters_that_mirrors_add_are_ignored() -> Result<()> {
         let repository = "c35/app";
         let (image, _) = push_small(cluster, repository, "v1").await?;
         for client in each(cluster) {
-            for query in ["ns=docker.io", "x=1", "ns=docker.io&x=", "ns"] {
+            for query in ["ns=localhost:5000", "x=1", "ns=localhost:5000&x=", "ns"] {
                 let path = format!("/v2/{repository}/manifests/v1?{query}");
                 let reply = client.get(&path).await?.expect(&[200])?;
                 ensure!(reply.body == image.manifest, "{}: other bytes", reply.request);

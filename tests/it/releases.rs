@@ -1,17 +1,26 @@
-//! What was released lasts: `releases.toml` names the commit of each release, and the golden files there are still those
+//! What was released lasts. `releases.toml` names the commit of each release, and the golden files there are still those
 //! of today. That they can still be read is tested beside the code that reads them (`raft/src/wire_tests.rs`).
+//! Configurations and documents that the last release accepted mean the same today, and old scripts still run.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use chaos_tests::client::{Client, Method, Way};
+use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST};
+use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
+use chaos_tests::webhooks::Files;
 use flotilla_raft::{Levels, network};
 use flotilla_storage::DATA_FORMAT;
+use futures::future::try_join_all;
 use serde::Deserialize;
+use serde_json::{Value, json};
 
-use crate::fixture::{SOON, each, on_own_cluster};
+use crate::fixture::{RUNTIME, SOON, ZEROS, add, each, flotilla, on_own_cluster, want};
 
 const GOLDEN: [&str; 2] = ["raft/testdata/golden", "storage/testdata"];
 
@@ -109,5 +118,247 @@ fn a_node_whose_data_another_release_wrote_is_alive_and_not_ready_and_says_why()
         fs::write(&format, own)?;
         node.restart()?;
         cluster.wait_ready(SOON).await
+    })
+}
+
+/// Requests that change nothing. Their responses show what the documents mean.
+const ASKED: [&str; 4] = [
+    "/api/v1/retention/plan",
+    "/api/v1/documents",
+    "/v2/docker/library/nginx/manifests/latest",
+    "/v2/ghcr/team/app/manifests/v1",
+];
+
+/// Each configuration and set of documents in `tests/surface/accepted`, first with the last release, then with today's.
+#[test]
+fn what_the_last_release_accepted_means_the_same_today() -> Result<()> {
+    let Some(former) = tools::former()? else { return Ok(()) };
+    let cases: Vec<PathBuf> = fs::read_dir(root().join("tests/surface/accepted"))?
+        .map(|entry| Ok(entry?.path()))
+        .filter(|path| path.as_ref().is_ok_and(|path: &PathBuf| path.extension().is_some_and(|it| it == "toml")))
+        .collect::<Result<_>>()?;
+    ensure!(cases.len() >= 10, "{cases:?}");
+    let compared = cases.iter().map(async |case| {
+        let name = case.file_stem().unwrap_or_default().to_string_lossy();
+        means_the_same(case, &former).await.with_context(|| format!("tests/surface/accepted/{name}"))
+    });
+    RUNTIME.block_on(try_join_all(compared)).map(drop)
+}
+
+async fn means_the_same(case: &Path, former: &Path) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    Files::make(folder.path())?;
+    fs::create_dir(folder.path().join("policies"))?;
+    fs::write(folder.path().join("policies/a.yaml"), "kind: policy\nname: initial\nmode: warn\ndefault: approve\n")?;
+    let config = folder.path().join("flotilla.toml");
+    let text = fs::read_to_string(case)?.replace("/etc/flotilla", &folder.path().to_string_lossy());
+    fs::write(&config, text)?;
+    let config = config.to_str().context("a path")?;
+    let [before, now] = [settings(former, config)?, settings(&binary()?, config)?];
+    for (key, value) in before {
+        ensure!(now.get(&key) == Some(&value), "{key} was {value}, and is {:?}", now.get(&key));
+    }
+
+    let extra_args = vec!["--config".to_owned(), config.to_owned()];
+    let binary = Some(former.to_owned());
+    let cluster = Cluster::start(Options { nodes: 1, auth: true, extra_args, binary, ..Options::default() }).await?;
+    let result = documents_mean_the_same(&cluster, &fs::read_to_string(case.with_extension("yaml"))?).await;
+    cluster.judged(result)
+}
+
+/// The settings that `check-config` prints, by name.
+fn settings(program: &Path, config: &str) -> Result<BTreeMap<String, String>> {
+    let output = Command::new(program).args(["check-config", "--config", config]).env_clear().output()?;
+    ensure!(output.status.success(), "{}: {}", program.display(), String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout)?;
+    let (mut section, mut settings) = ("", BTreeMap::new());
+    for line in text.lines().filter(|line| !line.starts_with('#')) {
+        match line.split_once(" = ") {
+            // What follows is the source of the value.
+            Some((name, value)) => {
+                let value = value.rsplit_once(" # ").map_or(value, |(value, _)| value);
+                settings.insert(format!("{section}{name}"), value.to_owned());
+            }
+            None => section = line,
+        }
+    }
+    Ok(settings)
+}
+
+async fn documents_mean_the_same(cluster: &Cluster, documents: &str) -> Result<()> {
+    let node = cluster.node(0);
+    let root = cluster.client().logged_in("root", &add(cluster, &["user", "add", "root", "--admin"]).await?);
+    for (repository, tag) in
+        [("team/app", "v1"), ("team/app", "v2"), ("ci/web", "main"), ("ci/web", "v1"), ("ci/web", "v2")]
+    {
+        let image = Image::random(&mut rand::rng(), &[2_000]);
+        root.push(repository, tag, &image, Way::Put).await?;
+    }
+    let without = meaning(&root).await?;
+    root.apply(documents).await?;
+    let before = meaning(&root).await?;
+    ensure!(before != without, "no response depends on these documents");
+    node.stop().await?;
+    node.set_program(&binary()?);
+    node.restart()?;
+    cluster.wait_ready(SOON).await?;
+    root.apply(documents).await.context("today's release refuses the documents")?;
+    let now = meaning(&root).await?;
+    for (request, response) in before {
+        ensure!(now.get(&request) == Some(&response), "{request} was {response}, and is {:?}", now.get(&request));
+    }
+    Ok(())
+}
+
+/// What clients may do, which images may run, which tags are kept, and what may be pushed.
+async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
+    let mut paths: Vec<String> = ASKED.map(str::to_owned).to_vec();
+    for who in ["anonymous", "user:alice", "robot:ci", "serviceaccount:ci/builder", "user:gitlab/infra"] {
+        for (may, repository) in [("pull", "public/base"), ("push", "team/app"), ("manage", "ci/web"), ("audit", "")] {
+            paths.push(format!("/api/v1/access/explain?who={who}&may={may}&repository={repository}"));
+        }
+    }
+    for image in
+        ["registry.example.com/team/app:v1", "nginx:latest", "docker.io/library/nginx:1.27", "10.0.0.7:5000/ci/web:v2"]
+    {
+        for namespace in ["prod-a", "dev"] {
+            paths.push(format!("/api/v1/admission/explain?image={image}&namespace={namespace}"));
+        }
+    }
+    let mut found = BTreeMap::new();
+    for path in paths {
+        let reply = client.get(&path).await?;
+        let body = if reply.status == 200 { steady(reply.json()) } else { json!(reply.codes()) };
+        found.insert(path, format!("{} {body}", reply.status));
+    }
+    // Refused in any case: if not because the tag is immutable, then because it does not have this digest.
+    for (repository, tag) in [("team/app", "v1"), ("ci/web", "main")] {
+        let change = json!({"changes": [{"repository": repository, "tag": tag, "if_match": format!("\"{ZEROS}\"")}]});
+        let reply = client.send(Method::POST, "/api/v1/transactions", &[], change.to_string().into()).await?;
+        found.insert(format!("delete {repository}:{tag}"), format!("{} {:?}", reply.status, reply.codes()));
+    }
+    for repository in ["mirror/children/app", "mirror/all", "ci/web"] {
+        let missing = json!({"mediaType": OCI_MANIFEST, "digest": ZEROS, "size": 1});
+        let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [missing]}).to_string();
+        let reply = client.put_manifest(repository, "incomplete", OCI_INDEX, index.into()).await?;
+        found.insert(format!("push to {repository}"), format!("{} {:?}", reply.status, reply.codes()));
+    }
+    Ok(found)
+}
+
+/// A response without what differs from one moment to the next.
+fn steady(mut value: Value) -> Value {
+    if let Some(object) = value.as_object_mut() {
+        object.retain(|name, _| !["revision", "time"].contains(&name.as_str()));
+        object.values_mut().for_each(|inner| *inner = steady(inner.take()));
+    } else if let Some(list) = value.as_array_mut() {
+        list.iter_mut().for_each(|inner| *inner = steady(inner.take()));
+    }
+    value
+}
+
+/// Runs an old command. Returns what it printed.
+async fn script(url: &str, command: &str) -> Result<String> {
+    let arguments: Vec<&str> = command.split(' ').chain(["--url", url]).collect();
+    match flotilla(&arguments).await? {
+        (true, said) => Ok(said),
+        (false, said) => bail!("{command}: {said}"),
+    }
+}
+
+/// The revision in `done at revision N`.
+fn revision_in(said: &str) -> Result<&str> {
+    said.trim().rsplit_once("done at revision ").map(|(_, revision)| revision).with_context(|| said.to_owned())
+}
+
+#[test]
+fn scripts_from_before_release_0_2_still_change_settings() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let (url, folder) = (&*cluster.node(1).url, tempfile::tempdir()?);
+        let file = folder.path().join("settings.json");
+        let apply = format!("settings apply -f {}", file.display());
+        ensure!(script(url, "settings get").await?.trim() == "{}");
+
+        // As `flotilla settings get | jq … | flotilla settings apply -f -` does.
+        let rule = json!({"repositories": "ci/**", "after_seconds": 1209600});
+        let first = json!({"history_seconds": 3600, "collect_untagged": [rule]});
+        fs::write(&file, first.to_string())?;
+        let said = script(url, &apply).await?;
+        let revision = revision_in(&said)?;
+        let mut settings: Value = serde_json::from_str(&script(url, "settings get").await?)?;
+        ensure!(settings == first, "{settings}");
+        settings["garbage_grace_seconds"] = json!(60);
+        fs::write(&file, settings.to_string())?;
+        script(url, &format!("{apply} --if-match {revision}")).await?;
+        ensure!(script(url, &format!("{apply} --if-match {revision}")).await.is_err(), "the settings are newer");
+
+        let client = &each(cluster)[0];
+        let shown = client.get("/api/v1/settings").await?.expect(&[200])?;
+        ensure!(shown.json() == settings, "{}", shown.text());
+        let etag = shown.header("etag").context("an ETag")?;
+        want(client, Method::PUT, "/api/v1/settings", &[("if-none-match", "*")], "{}", &[412]).await?;
+        want(client, Method::PUT, "/api/v1/settings", &[], r#"{"histroy_seconds": 1}"#, &[400]).await?;
+        want(client, Method::PUT, "/api/v1/settings", &[("if-match", etag)], "{}", &[204]).await?;
+        let today = client.get("/api/v1/documents/settings/default").await?.expect(&[200])?.text();
+        ensure!(today == "kind: settings\n", "{today}");
+        Ok(())
+    })
+}
+
+#[test]
+fn scripts_from_before_release_0_2_still_change_policies_and_list_nodes() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let (url, folder) = (&*cluster.node(1).url, tempfile::tempdir()?);
+        let file = folder.path().join("policies.yaml");
+        let policy = |name: &str, mode: &str| format!("name: {name}\nmode: {mode}\ndefault: approve\n");
+        fs::write(&file, format!("{}---\n{}", policy("a", "warn"), policy("b", "audit")))?;
+        let apply = format!("policy apply -f {}", file.display());
+        let said = script(url, &apply).await?;
+        ensure!(said.starts_with("policy a: done at revision ") && said.contains("\npolicy b: done"), "{said}");
+        let first = revision_in(&said)?.to_owned();
+        fs::write(&file, policy("a", "enforce"))?;
+        script(url, &apply).await?;
+
+        let listed = script(url, "policy list").await?;
+        let rows: Vec<Vec<&str>> = listed.lines().map(|line| line.split_whitespace().collect()).collect();
+        ensure!(rows[0] == ["name", "mode", "revision", "since"] && rows[1][..2] == ["a", "enforce"], "{listed}");
+        ensure!(script(url, "policy get a").await? == policy("a", "enforce"));
+        ensure!(script(url, &format!("policy get a --at {first}")).await? == policy("a", "warn"));
+        let history = script(url, "policy history a").await?;
+        ensure!(
+            history.lines().count() == 3 && history.lines().nth(2).is_some_and(|line| line.contains(&first)),
+            "{history}"
+        );
+        let said = script(url, &format!("policy rollback a --to {first}")).await?;
+        ensure!(script(url, "policy get a").await? == policy("a", "warn"));
+        script(url, &format!("policy delete a --if-match {}", revision_in(&said)?)).await?;
+        ensure!(script(url, "policy get a").await.is_err(), "it is deleted");
+
+        let (client, path) = (&each(cluster)[0], "/api/v1/policies/b");
+        let named = client.get("/api/v1/policies").await?.expect(&[200])?.json();
+        ensure!(named["policies"][0]["name"] == "b" && named["policies"][0]["mode"] == "audit", "{named}");
+        want(client, Method::PUT, path, &[], policy("c", "warn"), &[400]).await?;
+        let changed = want(client, Method::PUT, path, &[], policy("b", "warn"), &[204]).await?;
+        ensure!(client.get(path).await?.header("etag") == changed.header("etag"));
+        want(client, Method::POST, &format!("{path}/rollback"), &[], format!("{{\"revision\": {first}}}"), &[204])
+            .await?;
+        let history = client.get(&format!("{path}/history")).await?.expect(&[200])?.json();
+        ensure!(
+            history["history"][0]["document"] == policy("b", "audit") && history["history"][2].is_object(),
+            "{history}"
+        );
+        want(client, Method::DELETE, path, &[], "", &[204]).await?;
+        want(client, Method::DELETE, path, &[], "", &[404]).await?;
+
+        let nodes = script(url, "node list").await?;
+        let names: Vec<_> = nodes.lines().filter_map(|line| line.split_whitespace().next()).collect();
+        ensure!(names == ["name", "n1", "n2", "n3"] && nodes.contains(&cluster.node(2).url), "{nodes}");
+        for help in [vec!["--help"], vec!["policy", "--help"], vec!["node", "--help"]] {
+            let (_, shown) = flotilla(&help).await?;
+            let is_old =
+                |line: &str| ["settings ", "list ", "rollback a"].iter().any(|name| line.trim().starts_with(name));
+            ensure!(!shown.lines().any(is_old), "{shown}");
+        }
+        Ok(())
     })
 }

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::access::on_protected;
-use crate::fixture::{RUNTIME, SOON, add, each, flotilla, has, is_error, want};
+use crate::fixture::{RUNTIME, SOON, add, each, flotilla, has, is_error, on_own_cluster, push_small, want};
 use crate::node_setup::{self, Containerd};
 
 /// How the proxy answers.
@@ -297,6 +297,59 @@ fn an_image_is_fetched_once_and_served_without_its_upstream() -> Result<()> {
             refused.is_err_and(|error| error.to_string().contains("push to another repository")),
             "it was accepted"
         );
+        Ok(())
+    })
+}
+
+/// Otherwise, whoever may push here could replace the image of another registry on every machine.
+#[test]
+fn a_local_repository_never_stands_in_for_an_image_of_another_registry() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let (image, _) = push_small(cluster, "x/y", "v1").await?;
+        let blob = sha256(&image.blobs[0]);
+        let paths = ["manifests/v1", "tags/list", &format!("blobs/{blob}"), &format!("manifests/{}", image.digest)];
+        let is_elsewhere = async |registry: &str| {
+            for client in each(cluster) {
+                for path in paths {
+                    let path = format!("/v2/x/y/{path}?ns={registry}");
+                    let refused = client.get(&path).await?;
+                    is_error(&refused, &[404], &["NAME_UNKNOWN"])?;
+                    ensure!(refused.text().contains("no upstream"), "{}", refused.text());
+                    client.head(&path).await?.expect(&[404])?;
+                }
+            }
+            Ok::<_, anyhow::Error>(())
+        };
+        let is_here = async |registry: &str| {
+            for client in each(cluster) {
+                for path in paths {
+                    client.get(&format!("/v2/x/y/{path}?ns={registry}")).await?.expect(&[200])?;
+                }
+            }
+            Ok::<_, anyhow::Error>(())
+        };
+        // `flotilla node-setup` lets containerd reach this registry under another name than images have.
+        let own = ["localhost:5001", "registry.example.com:5000", "flotilla.flotilla.svc:5000", "127.0.0.1:5000", ""];
+        for registry in own {
+            is_here(registry).await?;
+        }
+        for registry in ["quay.io", "docker.io", "Quay.io", "https://quay.io"] {
+            is_elsewhere(registry).await?;
+        }
+        let log = cluster.node(0).log();
+        ensure!(log.matches("a machine uses this cluster as a mirror").count() == 2, "{log}");
+
+        let settings = "kind: settings\nregistry_names: [reg.example]\n\
+                        aliases: [{images: 'ghcr.io/**', repositories: 'x/**'}]\nupstreams:\n\
+                        - {images: 'quay.io/team/**', repositories: 'quay/**', url: 'http://127.0.0.1:1'}\n\
+                        - {images: 'old.example:5000/team/**', repositories: 'old/**', url: 'http://127.0.0.1:1'}\n";
+        cluster.client().apply(settings).await?;
+        for registry in ["reg.example", "reg.example:5000", "localhost:5001", "ghcr.io"] {
+            is_here(registry).await?;
+        }
+        for registry in ["quay.io", "old.example:5000", "registry.example.com:5000"] {
+            is_elsewhere(registry).await?;
+        }
         Ok(())
     })
 }

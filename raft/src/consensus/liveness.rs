@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::recognition;
+use super::{Confirmed, recognition};
 use crate::member::{Member, NodeId};
 use crate::network::{Call, CallError, PeerClient, Pong};
 use crate::state_store::Progress;
@@ -43,6 +43,7 @@ pub(crate) struct Liveness {
 
 struct Shared {
     own_id: NodeId,
+    confirmed: Confirmed,
     started: Instant,
     seen: Mutex<BTreeMap<NodeId, Seen>>,
     quorum: watch::Sender<bool>,
@@ -83,10 +84,11 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 impl Liveness {
-    pub(crate) fn new(own_id: NodeId) -> Self {
+    pub(crate) fn new(own_id: NodeId, confirmed: Confirmed) -> Self {
         Self {
             shared: Arc::new(Shared {
                 own_id,
+                confirmed,
                 started: Instant::now(),
                 seen: Mutex::default(),
                 quorum: watch::channel(false).0,
@@ -124,16 +126,18 @@ impl Liveness {
         dismissed.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
-    /// Whether the node has answered recently. Always true for this node.
+    /// Whether the node has answered recently and still has its log. Always true for this node.
     pub(crate) fn reachable(&self, id: NodeId) -> bool {
         self.answered_within(id, SILENCE_MAX)
     }
 
-    /// Whether the node has answered within this time and has not refused a connection since. Always true for this
-    /// node.
+    /// Whether the node has answered within this time, has not refused a connection since, and still has its log. Always
+    /// true for this node.
     pub(crate) fn answered_within(&self, id: NodeId, limit: Duration) -> bool {
+        let is_recent = |at: Instant| at.elapsed() < limit;
         id == self.shared.own_id
-            || self.shared.seen.lock().get(&id).and_then(|seen| seen.at).is_some_and(|at| at.elapsed() < limit)
+            || (self.shared.seen.lock().get(&id).and_then(|seen| seen.at).is_some_and(is_recent)
+                && !self.shared.confirmed.is_lost(id))
     }
 
     /// The node's last answer, if it is reachable.
@@ -292,7 +296,7 @@ mod tests {
     fn a_clock_that_most_others_contradict_is_noticed() {
         let voter = |id| Member { id, record: NodeRecord::default(), voter: true, seat: Seat::default() };
         let members: Vec<Member> = (1..=3).map(voter).collect();
-        let liveness = Liveness::new(1);
+        let liveness = Liveness::new(1, Confirmed::default());
         let off_by = |liveness: &Liveness| (liveness.time_ms(&members) + 500 - now_ms()) / 1000;
         let says = |id, time_ms| {
             liveness.heard(id, Ok(Pong { id, time_ms, ..Pong::default() }), 1);

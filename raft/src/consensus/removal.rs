@@ -85,6 +85,7 @@ impl Consensus {
     pub(crate) async fn look_at<'a>(&self, member: &'a Member) -> Seen<'a> {
         let pong = match member.id == self.node_id() {
             true => self.pong_of(member.id),
+            false if self.has_lost_log(member.id) => None,
             false => {
                 let address = &member.record.peer_address;
                 self.client()

@@ -57,11 +57,11 @@ impl Consensus {
                 written(&AppendedForm::from(raft.append_entries(request).await.map_err(stopped)?))
             }
             Call::Vote => {
-                let request = read::<ElectionForm>(body)?.into();
+                let request = self.election(body)?.into();
                 written(&ElectedForm::from(raft.vote(request).await.map_err(stopped)?))
             }
             Call::PreVote => {
-                let request = read::<ElectionForm>(body)?.into();
+                let request = self.election(body)?.into();
                 written(&ElectedForm::from(raft.pre_vote(request).await.map_err(stopped)?))
             }
             Call::Transfer => {
@@ -74,6 +74,7 @@ impl Consensus {
             }
             Call::ReadIndex => written::<ReadIndexReply>(&self.read_index_here().await),
             Call::Ping => written(&self.pong(read(body)?)),
+            Call::LogReport => written(&self.log_reported(read(body)?)),
             Call::Checksums => written(&self.checksums()),
             Call::WaitApplied => {
                 let (index, limit_ms): (u64, u64) = read(body)?;
@@ -95,5 +96,14 @@ impl Consensus {
             }
             Call::CopyEnd => written(&self.copy_ends(read(body)?).await?),
         }
+    }
+
+    /// A request for a vote. A candidate that lacks a part of the log that it had confirmed counts as one without a log, so
+    /// that it cannot win.
+    fn election(&self, body: &[u8]) -> Result<ElectionForm, ServeError> {
+        let mut request: ElectionForm = read(body)?;
+        let confirmed = self.inner.confirmed.index(request.vote.node);
+        request.last = request.last.filter(|last| last.index >= confirmed);
+        Ok(request)
     }
 }

@@ -64,6 +64,8 @@ pub enum Call {
     ReadIndex,
     /// Asks whether the node runs, how far it has applied the log, and whether the caller is a member.
     Ping,
+    /// Reports how far the caller has confirmed the log, and asks how far it had. Since 0.12.0.
+    LogReport,
     /// Asks for the last checksums of the state.
     Checksums,
     /// Waits until an index is applied.
@@ -83,7 +85,7 @@ pub enum Call {
 }
 
 impl Call {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -91,6 +93,7 @@ impl Call {
         Self::Propose,
         Self::ReadIndex,
         Self::Ping,
+        Self::LogReport,
         Self::Checksums,
         Self::WaitApplied,
         Self::Identity,
@@ -111,6 +114,7 @@ impl Call {
             Self::Propose => "propose",
             Self::ReadIndex => "read-index",
             Self::Ping => "ping",
+            Self::LogReport => "log-report",
             Self::Checksums => "checksums-2",
             Self::WaitApplied => "wait-applied",
             Self::Identity => "identity",
@@ -198,6 +202,18 @@ pub struct Pong {
     pub level: u32,
     /// The levels of the state that its release supports.
     pub levels: Levels,
+}
+
+/// A member's report about its log. The answer is the highest index that it had confirmed, as far as the called node
+/// remembers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogReport {
+    /// Its id.
+    pub(crate) id: NodeId,
+    /// The highest committed index that it has on its disk; 0 if it does not know this yet.
+    pub(crate) index: u64,
+    /// Whether it lacks entries that it had confirmed.
+    pub(crate) is_lost: bool,
 }
 
 /// The identity of a node, which need not be a member yet.

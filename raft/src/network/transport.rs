@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::snapshot_copy::Sender;
 use super::{Call, CallError, PeerClient};
+use crate::consensus::Confirmed;
 use crate::member::{NodeId, NodeRecord};
 use crate::state_store::snapshot::{Copy, Snapshot};
 use crate::types::{TypeConfig, Vote};
@@ -32,12 +33,14 @@ const RETRY_EACH: Duration = Duration::from_millis(200);
 pub(crate) struct Network {
     pub(crate) client: PeerClient,
     pub(crate) counters: std::sync::Arc<crate::state_store::Counters>,
+    pub(crate) confirmed: Confirmed,
 }
 
 /// The connection to one node.
 pub(crate) struct Connection {
     client: PeerClient,
     counters: std::sync::Arc<crate::state_store::Counters>,
+    confirmed: Confirmed,
     target: NodeId,
     record: NodeRecord,
 }
@@ -46,7 +49,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: NodeId, node: &NodeRecord) -> Connection {
-        Connection { client: self.client.clone(), counters: self.counters.clone(), target, record: node.clone() }
+        Connection {
+            client: self.client.clone(),
+            counters: self.counters.clone(),
+            confirmed: self.confirmed.clone(),
+            target,
+            record: node.clone(),
+        }
     }
 }
 
@@ -58,6 +67,23 @@ impl Connection {
         limit: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
         self.client.call(&self.record.peer_address, Some(self.target), call, request, limit).await.map_err(rpc_error)
+    }
+
+    /// Asks for a vote. That of a node that lacks a part of the log that it had confirmed does not count: its log no longer
+    /// shows which candidates have everything.
+    async fn ask_for_vote(
+        &self,
+        call: Call,
+        rpc: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        // Read before the call, because the node may confirm more in the meantime.
+        let confirmed = self.confirmed.index(self.target);
+        let mut elected = self.call::<_, ElectedForm>(call, &ElectionForm::from(rpc), VOTE_LIMIT).await?;
+        if elected.last.map_or(0, |last| last.index) < confirmed {
+            self.confirmed.set_lost(self.target, true);
+            elected.granted = false;
+        }
+        Ok(elected.into())
     }
 }
 
@@ -78,7 +104,16 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.call::<_, AppendedForm>(Call::Append, &AppendForm::from(&rpc), APPEND_LIMIT).await?.into())
+        let confirmed = self.confirmed.index(self.target);
+        let appended = self.call::<_, AppendedForm>(Call::Append, &AppendForm::from(&rpc), APPEND_LIMIT).await?;
+        let previous = rpc.prev_log_id.map_or(0, |previous| previous.index);
+        // Nothing is known of a node with an empty log.
+        if appended == AppendedForm::Conflict && (1..=confirmed).contains(&previous) {
+            // openraft would send the same again at once, for ever.
+            self.confirmed.set_lost(self.target, true);
+            return Err(RPCError::Unreachable(Unreachable::from_string("it lacks log entries that it had confirmed")));
+        }
+        Ok(appended.into())
     }
 
     async fn vote(
@@ -86,7 +121,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.call::<_, ElectedForm>(Call::Vote, &ElectionForm::from(rpc), VOTE_LIMIT).await?.into())
+        self.ask_for_vote(Call::Vote, rpc).await
     }
 
     async fn pre_vote(
@@ -94,7 +129,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.call::<_, ElectedForm>(Call::PreVote, &ElectionForm::from(rpc), VOTE_LIMIT).await?.into())
+        self.ask_for_vote(Call::PreVote, rpc).await
     }
 
     async fn transfer_leader(

@@ -10,7 +10,6 @@ use crate::records::{Change, FormerManifest, ManifestRecord, Place, TagVersion};
 use crate::state_machine::journal::{CHANGES, envelopes};
 use crate::state_machine::keys;
 use crate::state_store::AppliedRow;
-use crate::wire::{self, Kind};
 
 /// How many rows of changes one scan reads. Each row contains up to about twenty changes.
 const CHANGE_ROWS: usize = 16;
@@ -59,8 +58,7 @@ impl Registry {
         let prefix = keys::history(repository, tag);
         let after = before.map(|before| keys::version(repository, tag, before));
         let rows = self.store.scan(&prefix, after.as_deref(), limit)?;
-        let version =
-            |(key, value): (Vec<u8>, Vec<u8>)| Ok((keys::revision_of_version(&key)?, wire::decode(Kind::Row, &value)?));
+        let version = |(key, value): (Vec<u8>, Vec<u8>)| Ok((keys::revision_of_version(&key)?, self.decoded(&value)?));
         rows.into_iter().map(version).collect()
     }
 
@@ -180,7 +178,7 @@ impl Registry {
         loop {
             let rows = self.store.scan(&CHANGES.rows(), row_before.as_deref(), CHANGE_ROWS)?;
             for envelope in rows.iter().flat_map(|(_, row)| envelopes(row)) {
-                let (place, change): (Place, Change) = wire::decode(Kind::Row, envelope?)?;
+                let (place, change): (Place, Change) = self.decoded(self.sound(envelope)?)?;
                 if place.revision > applied {
                     return Ok(changes);
                 }

@@ -17,8 +17,13 @@ pub(crate) struct Head {
     pub(crate) parts: u32,
 }
 
+/// The prefix of the parts of a row, including any that a former, longer value has left.
+pub(crate) fn parts_of(key: &[u8]) -> Vec<u8> {
+    [&[Keyspace::Part.prefix()], key, &[0]].concat()
+}
+
 fn part_key(key: &[u8], part: u32) -> Vec<u8> {
-    [&[Keyspace::Part.prefix()], key, &[0], &part.to_be_bytes()[..]].concat()
+    [parts_of(key), part.to_be_bytes().to_vec()].concat()
 }
 
 /// The rows to write for a value: a single one if it is short enough, otherwise a head and parts.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use flotilla_storage::{Keyspace, MetadataStore, StorageError};
 use parking_lot::Mutex;
 
+use super::{Applied, stored_level};
 use crate::state_machine::{keys, long_rows};
 use crate::wire::{self, Kind};
 
@@ -19,6 +20,9 @@ const PAGE: usize = 1000;
 /// Marks the index in the row. Release 0.7 stored sums of other hashes there, and adds its own up again if the index is not
 /// the one that it expects.
 const MARK: u64 = 1 << 63;
+
+/// From this level on, only releases that store these checksums can have written the state.
+const ALWAYS_STORED: u32 = 3;
 
 /// The last checksums, with the log index of each.
 pub(crate) type Checksums = Arc<Mutex<VecDeque<(u64, u64)>>>;
@@ -34,13 +38,42 @@ impl Checksum {
     /// # Errors
     /// Damaged data.
     pub(super) fn load(store: &MetadataStore, index: u64) -> Result<Self, StorageError> {
-        if let Some(row) = store.get(&keys::checksum())? {
-            let (at, sum): (u64, u64) = wire::decode(Kind::Row, &row)?;
-            if at == index | MARK {
-                return Ok(Self(sum));
+        Self::stored(store, index)?.map_or_else(|| Self::of(store), Ok)
+    }
+
+    /// Reads all rows and compares them with the stored checksum.
+    ///
+    /// When sled opens a database and finds damage in what was written since the last start, it skips that part without an
+    /// error. Rows are then missing, or have earlier values.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn verify(store: &MetadataStore) -> Result<(), StorageError> {
+        let found = Self::of(store)?;
+        let expected = match Applied::load(|key| store.get(key))?.log_id {
+            Some(last) => Self::stored(store, last.index)?,
+            // Before the first entry, there are no rows.
+            None => Some(Self::default()),
+        };
+        match expected.is_none_or(|expected| expected == found) {
+            true => Ok(()),
+            false => {
+                Err(StorageError::corrupt("rows of the state are missing, or are not the last ones that were written"))
             }
         }
-        Self::of(store)
+    }
+
+    /// The stored checksum; `None` if another release wrote the state, or `cluster recover` changed it.
+    fn stored(store: &MetadataStore, index: u64) -> Result<Option<Self>, StorageError> {
+        let Some(row) = store.get(&keys::checksum())? else { return Ok(None) };
+        let (at, sum): (u64, u64) = wire::decode(Kind::Row, &row)?;
+        if at == index | MARK {
+            return Ok(Some(Self(sum)));
+        }
+        match stored_level(|key| store.get(key))? >= ALWAYS_STORED {
+            true => Err(StorageError::corrupt(format!("the state is at index {index}, but its checksum is not"))),
+            false => Ok(None),
+        }
     }
 
     /// The checksum of all rows.
@@ -48,16 +81,15 @@ impl Checksum {
     /// # Errors
     /// Damaged data.
     pub(crate) fn of(store: &MetadataStore) -> Result<Self, StorageError> {
-        let mut own = vec![keys::applied(), keys::checksum(), keys::snapshot_marker()];
-        if let Some(applied) = store.get(&keys::applied())? {
-            own.extend(long_rows::part_keys(&keys::applied(), &applied)?);
-        }
+        let (own, own_parts) =
+            ([keys::applied(), keys::checksum(), keys::snapshot_marker()], long_rows::parts_of(&keys::applied()));
+        let counts = |key: &Vec<u8>| !own.contains(key) && !key.starts_with(&own_parts);
         let mut checksum = Self::default();
         for space in Keyspace::ALL {
             let (prefix, mut after) = ([space.prefix()], None::<Vec<u8>>);
             loop {
                 let rows = store.scan(&prefix, after.as_deref(), PAGE)?;
-                for (key, value) in rows.iter().filter(|(key, _)| !own.contains(key)) {
+                for (key, value) in rows.iter().filter(|(key, _)| counts(key)) {
                     checksum.replace(key, None, Some(value));
                 }
                 match rows.into_iter().last() {

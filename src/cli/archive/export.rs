@@ -21,7 +21,7 @@ use super::store::Archive;
 use super::verify::Verify;
 use super::{
     AWAY_MAX, BLOB, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, Failure, INDEX, Index, Node,
-    OCI_INDEX, PART, REFERENCE, REVISION,
+    OCI_INDEX, PART, PUSHED, REFERENCE, REVISION,
 };
 use crate::api::images::{ImageManifest, TagOfImage};
 use crate::api::status::ClusterStatus;
@@ -271,7 +271,7 @@ impl Export {
         elsewhere: &HashSet<String>,
     ) -> anyhow::Result<Listing> {
         let (mut listing, mut tags, mut found) = (Listing::default(), Vec::new(), HashMap::new());
-        super::list_images(&self.node, revision, &self.repository, async |page| {
+        super::list_images(&self.node, revision, &self.repository, false, async |page| {
             listing.revision = page.revision;
             tags.extend(page.tags);
             let mut contents = Vec::new();
@@ -306,10 +306,16 @@ impl Export {
             stream::iter(contents).map(put).buffer_unordered(MANIFESTS).try_collect().await
         })
         .await?;
-        for TagOfImage { repository, tag, digest } in tags {
+        // An import changes tags in this order.
+        tags.sort_by(|one, other| (&one.pushed, one.revision).cmp(&(&other.pushed, other.revision)));
+        for TagOfImage { repository, tag, digest, pushed, .. } in tags {
             let name = format!("{repository}:{tag}");
             match found.get(&(repository, digest)) {
-                Some(manifest) => listing.manifests.push(named(manifest, name)),
+                Some(manifest) => {
+                    let mut tagged = named(manifest, name);
+                    tagged.annotations.extend(pushed.map(|pushed| (PUSHED.into(), pushed)));
+                    listing.manifests.push(tagged);
+                }
                 None if listing.lost.contains(&digest) => {}
                 None => listing.is_torn = true,
             }

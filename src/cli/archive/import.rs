@@ -1,7 +1,9 @@
 //! `flotilla import`: pushes the images of an archive or of another registry.
 
+mod tags;
+
 use std::cell::Cell;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -20,29 +22,25 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
-use reqwest::{Body, Method, Response, StatusCode};
+use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
-use super::other_registry::OtherRegistry;
+use super::missing::Missing;
+use super::other_registry::{OtherRegistry, REFERRERS_MAX};
 use super::store::Archive;
 use super::{BLOB, DOCUMENTS, Descriptor, Destination, EXPORTS, Failure, INDEX, Index, Node, REVISION};
 use crate::api::images::ImageManifest;
 use crate::api::status::{Blobs, ClusterStatus};
-use crate::api::tags::TagHistory;
-use crate::api::transaction::{Change, Transaction};
 use crate::cli::api::{self, GaveUp};
 use crate::cli::counted;
 use crate::cli::{complain, say};
-use crate::http::DOCKER_CONTENT_DIGEST;
 use crate::oci::manifest_document::{ManifestDocument, is_index};
+use tags::Changed;
 
 /// How many images are pushed at a time.
 const PUSHES: usize = 8;
 
 /// How often a long import reports its progress.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-
-/// How many tags are changed together.
-const TAGS: usize = 500;
 
 /// Push the images of an archive, of any other OCI image layout, or of another registry.
 ///
@@ -93,7 +91,6 @@ struct Present {
     manifests: Mutex<HashSet<(RepositoryName, Digest)>>,
     /// Manifests that are pushed again if the archive has them, because their blobs may be lost.
     suspect: HashSet<(RepositoryName, Digest)>,
-    tags: HashMap<(RepositoryName, Tag), Digest>,
 }
 
 /// Where the images come from.
@@ -138,7 +135,7 @@ impl Provider {
                 let bytes = archive.blob(digest).await.map_err(Failure::Temporary)?;
                 Ok(Some(bytes.map_err(io::Error::other).boxed()))
             }
-            Self::Registry(registry) => registry.blob(repository, digest).await,
+            Self::Registry(registry) => registry.blob(repository, digest).await.map_err(Failure::Final),
         }
     }
 }
@@ -155,7 +152,37 @@ impl fmt::Display for Provider {
 /// What an import needs to know about its source.
 struct Source {
     provider: Provider,
-    media_types: HashMap<Digest, String>,
+    media_types: Mutex<HashMap<Digest, String>>,
+    missing: Missing,
+}
+
+impl Source {
+    fn media_type(&self, digest: &Digest) -> Option<String> {
+        self.media_types.lock().get(digest).cloned()
+    }
+
+    /// Whether an error with the context [`GaveUp`] concerns all images, and not only one whose blob is damaged.
+    async fn has_ended(&self, repository: &RepositoryName, error: &anyhow::Error) -> bool {
+        let has_ended = error.is::<Unavailable>()
+            || match &self.provider {
+                Provider::Archive(archive, _) => archive.has(INDEX).await.is_err(),
+                Provider::Registry(other) => other.has_ended(Some(repository), error).await,
+            };
+        if has_ended {
+            self.missing.end(error);
+        }
+        has_ended
+    }
+}
+
+/// The context of an error if the registry here does not answer, or accepts nothing.
+#[derive(Debug)]
+struct Unavailable;
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("the registry here is not available")
+    }
 }
 
 impl Import {
@@ -164,6 +191,20 @@ impl Import {
     }
 
     async fn import(self) -> anyhow::Result<ExitCode> {
+        let missing = Missing::default();
+        let done = self.import_all(&missing).await;
+        missing.print();
+        let Changed { conflicts, .. } = done?;
+        conflicts.iter().for_each(complain);
+        if !conflicts.is_empty() {
+            let were = if conflicts.len() == 1 { "was" } else { "were" };
+            let conflicts = counted(conflicts.len(), "tag");
+            complain(format_args!("{conflicts} {were} not changed. Use --overwrite to change such tags"));
+        }
+        Ok(if conflicts.is_empty() && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    async fn import_all(&self, missing: &Missing) -> anyhow::Result<Changed> {
         let is_registry = self.archive.starts_with("http://") || self.archive.starts_with("https://");
         let (provider, mut found) = match is_registry {
             true => {
@@ -171,7 +212,7 @@ impl Import {
                     self.into.is_none(),
                     "--into only works with archives: images from another registry keep their names"
                 );
-                let other = OtherRegistry::open(&self.archive, self.credentials.clone())?;
+                let other = OtherRegistry::open(&self.archive, self.credentials.clone(), missing.clone())?;
                 (Provider::Registry(Box::new(other)), Vec::new())
             }
             false => {
@@ -182,21 +223,7 @@ impl Import {
             }
         };
         // Before another registry is read, which may take long: without a login, this fails at once.
-        let (mut registry, mut indexes) = (Present::default(), HashMap::new());
-        super::list_images(&self.node, None, self.into.as_ref().map_or("**", RepositoryName::as_str), async |page| {
-            for ImageManifest { repository, digest, media_type, content, .. } in page.manifests {
-                if let Some(index) = content.as_ref().filter(|_| is_registry && is_index(&media_type)) {
-                    indexes.insert(digest, STANDARD.decode(index)?.into());
-                }
-                match content {
-                    Some(_) => registry.manifests.get_mut().insert((repository, digest)),
-                    None => registry.suspect.insert((repository, digest)),
-                };
-            }
-            registry.tags.extend(page.tags.into_iter().map(|one| ((one.repository, one.tag), one.digest)));
-            Ok(())
-        })
-        .await?;
+        let (registry, indexes) = self.present(is_registry).await?;
         if let Provider::Registry(other) = &provider {
             found = other.images(&self.repository, indexes).await?;
         }
@@ -209,7 +236,11 @@ impl Import {
         let images = images.map(|image| Ok((self.reference(&image)?, image)));
         let mut images: Vec<(Destination, Descriptor)> = images.collect::<anyhow::Result<_>>()?;
         images.retain(|(to, _)| wanted.is_match(to.repository.as_str()));
-        ensure!(!images.is_empty() || self.repository == "**", "{provider} has no image in {}", self.repository);
+        ensure!(
+            !images.is_empty() || !missing.is_empty() || self.repository == "**",
+            "{provider} has no image in {}",
+            self.repository
+        );
 
         let repositories: HashSet<RepositoryName> = images
             .iter()
@@ -222,89 +253,125 @@ impl Import {
             repositories.len()
         );
 
+        let media_types = images.iter().map(|(_, image)| (image.digest, image.media_type.clone())).collect();
+        let source = Source { provider, media_types: Mutex::new(media_types), missing: missing.clone() };
+        let before = registry.manifests.lock().len();
+        let failed = self.copy_all(&source, &registry, &images).await;
+        let pushed = registry.manifests.lock().len() - before;
+        images.retain(|(to, image)| !failed.contains(&(to.repository.clone(), image.digest)));
+        let changed = self.change_tags(&source.provider, images).await?;
+        say(format_args!("Imported {}; changed {}.", counted(pushed, "manifest"), counted(changed.count, "tag")));
+        for document in documents {
+            if let Provider::Archive(archive, _) = &source.provider {
+                self.apply(archive, &document.digest).await?;
+            }
+        }
+        Ok(changed)
+    }
+
+    /// What the registry here has, and the contents of its indexes if they are needed.
+    async fn present(&self, needs_indexes: bool) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
+        let (mut registry, mut indexes) = (Present::default(), HashMap::new());
+        let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
+        super::list_images(&self.node, None, pattern, false, async |page| {
+            for ImageManifest { repository, digest, media_type, content, .. } in page.manifests {
+                if let Some(index) = content.as_ref().filter(|_| needs_indexes && is_index(&media_type)) {
+                    indexes.insert(digest, STANDARD.decode(index)?.into());
+                }
+                match content {
+                    Some(_) => registry.manifests.get_mut().insert((repository, digest)),
+                    None => registry.suspect.insert((repository, digest)),
+                };
+            }
+            Ok(())
+        })
+        .await?;
         // A node knows images whose blobs are lost, and pushing them again brings these back.
         let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
         let may_be_lost = |blobs: Blobs| blobs.missing > 0 || blobs.nowhere > 0 || !blobs.compared;
         if status.is_ok_and(|(status, _)| status.nodes.iter().any(|node| node.blobs.is_some_and(may_be_lost))) {
             registry.suspect.extend(std::mem::take(registry.manifests.get_mut()));
         }
+        Ok((registry, indexes))
+    }
 
-        let media_types = images.iter().map(|(_, image)| (image.digest, image.media_type.clone())).collect();
-        let source = Source { provider, media_types };
-        let before = registry.manifests.lock().len();
-        let (import, source, total) = (&self, &source, images.len());
-        let (done, reported, has_ended) = (&Cell::new(0), &Cell::new(Instant::now()), &Cell::new(false));
-        let push = |(to, image): &(Destination, Descriptor)| {
-            let (repository, digest) = (to.repository.clone(), image.digest);
-            let pushed = self.push(source, &registry, repository.clone(), digest);
-            async move {
-                if has_ended.get() {
-                    return Ok(Some(((repository, digest), None)));
+    /// Copies images, unless the registry has them. Returns those that are not complete.
+    async fn copy_all(
+        &self,
+        source: &Source,
+        registry: &Present,
+        images: &[(Destination, Descriptor)],
+    ) -> HashSet<(RepositoryName, Digest)> {
+        let mut tags = BTreeMap::<(RepositoryName, Digest), Vec<&str>>::new();
+        for (to, image) in images {
+            tags.entry((to.repository.clone(), image.digest)).or_default().extend(to.tag.as_ref().map(Tag::as_str));
+        }
+        let (total, done, reported) = (tags.len(), &Cell::new(0), &Cell::new(Instant::now()));
+        let copies = stream::iter(tags).map(|((repository, digest), tags)| async move {
+            let copied = match source.missing.check_end() {
+                Ok(()) => self.copy(source, registry, &repository, digest).await,
+                end => end,
+            };
+            done.set(done.get() + 1);
+            if reported.get().elapsed() > REPORT_EVERY {
+                complain(format_args!("{} of {} done", done.get(), counted(total, "image")));
+                reported.set(Instant::now());
+            }
+            let name = match tags.as_slice() {
+                [] => format!("{repository}@{digest}"),
+                tags => format!("{repository}:{} ({digest})", tags.join(", ")),
+            };
+            source.missing.or_note(name, copied).is_none().then_some((repository, digest))
+        });
+        copies.buffer_unordered(PUSHES).filter_map(future::ready).collect().await
+    }
+
+    /// Copies an image, and what refers to it, such as signatures.
+    ///
+    /// # Errors
+    /// With the context [`GaveUp`] if the reason also concerns all others.
+    async fn copy(
+        &self,
+        source: &Source,
+        registry: &Present,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> anyhow::Result<()> {
+        let push = async |digest| {
+            let pushed = self.push(source, registry, repository.clone(), digest).await;
+            match pushed {
+                Err(error) if error.is::<GaveUp>() && !source.has_ended(repository, &error).await => {
+                    Err(anyhow!("{error:#}"))
                 }
-                let pushed = pushed.await;
-                done.set(done.get() + 1);
-                if reported.get().elapsed() > REPORT_EVERY {
-                    complain(format_args!("{} of {} done", done.get(), counted(total, "image")));
-                    reported.set(Instant::now());
-                }
-                match pushed {
-                    // A damaged blob may be the reason. The other images are still useful.
-                    Err(error) if error.is::<GaveUp>() && !import.is_reachable(source, &repository, &digest).await => {
-                        Err(error)
-                    }
-                    pushed => {
-                        let error = pushed.err();
-                        if error.as_ref().and_then(|error| error.downcast_ref()) == Some(&GaveUp::AtOnce) {
-                            // The tags of complete images are still created.
-                            has_ended.set(true);
-                        }
-                        Ok(error.map(|error| ((repository, digest), Some(error))))
-                    }
-                }
+                pushed => pushed,
             }
         };
-        let failed = stream::iter(&images).map(push).buffer_unordered(PUSHES);
-        let failed: HashMap<_, _> = failed.try_filter_map(future::ok).try_collect().await?;
-        let pushed = registry.manifests.lock().len() - before;
-        for ((repository, digest), error) in &failed {
-            if let Some(error) = error {
-                complain(format_args!("{repository}@{digest} was not imported: {error:#}"));
+        push(digest).await?;
+        // An archive lists them like all others.
+        let Provider::Registry(other) = &source.provider else { return Ok(()) };
+        let mut subjects = vec![digest];
+        if source.media_type(&digest).is_some_and(|media_type| is_index(&media_type)) {
+            let index = other.manifest(repository, &digest).await?;
+            if let Ok(Index { manifests, .. }) = serde_json::from_slice(&index) {
+                subjects.extend(manifests.iter().map(|image| image.digest));
             }
         }
-
-        let is_complete =
-            |(to, image): &(Destination, Descriptor)| !failed.contains_key(&(to.repository.clone(), image.digest));
-        let images = images.into_iter().filter(is_complete).collect();
-        let (changed, conflicts) = self.change_tags(&source.provider, &registry, images).await?;
-        say(format_args!("Imported {}; changed {}.", counted(pushed, "manifest"), counted(changed, "tag")));
-        for document in documents {
-            if let Provider::Archive(archive, _) = &source.provider {
-                self.apply(archive, &document.digest).await?;
+        let mut known: HashSet<Digest> = subjects.iter().copied().collect();
+        while let Some(subject) = subjects.pop() {
+            for Descriptor { digest, media_type, .. } in other.referrers(repository, &subject).await? {
+                if !known.insert(digest) {
+                    continue;
+                }
+                ensure!(known.len() < REFERRERS_MAX, "too many manifests refer to it");
+                source.media_types.lock().insert(digest, media_type);
+                match push(digest).await {
+                    Err(error) if error.is::<GaveUp>() => return Err(error),
+                    pushed => source.missing.or_note(format_args!("{repository}@{digest}"), pushed),
+                };
+                subjects.push(digest);
             }
         }
-        conflicts.iter().for_each(complain);
-        if conflicts.is_empty() {
-            let has_skipped = matches!(&source.provider, Provider::Registry(other) if other.has_skipped());
-            return Ok(if failed.is_empty() && !has_skipped { ExitCode::SUCCESS } else { ExitCode::FAILURE });
-        }
-        let were = if conflicts.len() == 1 { "was" } else { "were" };
-        let conflicts = counted(conflicts.len(), "tag");
-        complain(format_args!("{conflicts} {were} not changed. Use --overwrite to change such tags"));
-        Ok(ExitCode::FAILURE)
-    }
-
-    /// Whether both the source and the registry here still answer.
-    async fn is_reachable(&self, source: &Source, repository: &RepositoryName, digest: &Digest) -> bool {
-        source.provider.has(repository, digest).await.is_ok()
-            && self.node.get::<ClusterStatus>("/api/v1/cluster").await.is_ok()
-    }
-
-    /// Whether a tag pointed at a manifest before.
-    async fn has_left(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> anyhow::Result<bool> {
-        let path = format!("/api/v1/repositories/{repository}/tags/{tag}/history");
-        let (TagHistory { history }, _) = self.node.get(&path).await?;
-        let digest = digest.to_string();
-        Ok(history.iter().any(|version| version.digest.as_ref() == Some(&digest)))
+        Ok(())
     }
 
     /// The index of the chosen export.
@@ -361,8 +428,7 @@ impl Import {
                 bail!("neither {} nor the registry has the manifest {digest} of {repository}: import an earlier export first", source.provider);
             }
             let manifest = source.provider.manifest(&repository, &digest).await?;
-            let media_type = source.media_types.get(&digest).map(String::as_str);
-            let document = ManifestDocument::parse(media_type, &manifest);
+            let document = ManifestDocument::parse(source.media_type(&digest).as_deref(), &manifest);
             let document = document.map_err(|reason| anyhow!("the manifest {digest} is not valid: {reason}"))?;
             for child in document.manifests {
                 // Some registries allow indexes with missing images. The one here decides for itself.
@@ -375,10 +441,10 @@ impl Import {
             }
             let path = format!("/v2/{repository}/manifests/{digest}");
             api::patiently(async || {
-                let put = self.node.open(Method::PUT, &path, |request| {
+                let put = self.request(Method::PUT, &path, |request| {
                     request.header(CONTENT_TYPE, &document.media_type).body(manifest.clone())
                 });
-                api::succeeded(put.await.map_err(Failure::Temporary)?).await
+                put.await
             })
             .await
             .with_context(|| format!("cannot push {repository}@{digest}"))?;
@@ -388,13 +454,27 @@ impl Import {
         .boxed_local()
     }
 
+    /// Sends a request to the registry here.
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Response, Failure> {
+        let answer =
+            async { api::succeeded(self.node.open(method, path, fill).await.map_err(Failure::Temporary)?).await };
+        answer.await.map_err(|failure| match failure {
+            Failure::Temporary(error) => Failure::Temporary(error.context(Unavailable)),
+            refused => refused,
+        })
+    }
+
     /// Uploads a blob, unless the registry has it. Does nothing if the source does not have it either: the registry decides
     /// whether it accepts the manifest without it.
     async fn push_blob(&self, source: &Source, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<()> {
         let start = format!("/v2/{repository}/blobs/uploads/?mount={digest}");
         api::patiently(async || {
-            let started = self.node.open(Method::POST, &start, |request| request).await.map_err(Failure::Temporary)?;
-            let started = api::succeeded(started).await?;
+            let started = self.request(Method::POST, &start, |request| request).await?;
             if started.status() == StatusCode::CREATED {
                 return Ok(());
             }
@@ -408,10 +488,10 @@ impl Import {
             let bytes = bytes.inspect_err(move |error| *noted.lock() = Some(error.to_string()));
             let separator = if location.contains('?') { '&' } else { '?' };
             let upload = format!("{location}{separator}digest={digest}");
-            let put = self.node.open(Method::PUT, &upload, |request| {
+            let put = self.request(Method::PUT, &upload, |request| {
                 request.header(CONTENT_TYPE, "application/octet-stream").body(Body::wrap_stream(bytes))
             });
-            let put = async { api::succeeded(put.await.map_err(Failure::Temporary)?).await.map(drop) }.await;
+            let put = put.await.map(drop);
             // Then the error of the upload would blame the wrong side.
             match interrupted.lock().take() {
                 Some(reason) => Err(Failure::Temporary(anyhow!("{} interrupted {digest}: {reason}", source.provider))),
@@ -427,112 +507,6 @@ impl Import {
         })
     }
 
-    /// Changes tags. Returns the number of changes, and the reason for each tag that was not changed.
-    async fn change_tags(
-        &self,
-        provider: &Provider,
-        registry: &Present,
-        images: Vec<(Destination, Descriptor)>,
-    ) -> anyhow::Result<(usize, Vec<String>)> {
-        let (mut changes, mut conflicts) = (Vec::new(), Vec::new());
-        let mut earlier = None;
-        for (Destination { repository, tag }, image) in images {
-            let Some(tag) = tag else { continue };
-            let name = format!("{repository}:{tag}");
-            let current = registry.tags.get(&(repository.clone(), tag.clone()));
-            if current == Some(&image.digest) || (self.keep_tags && current.is_some()) {
-                continue;
-            }
-            if let Some(current) = current.filter(|_| !self.overwrite) {
-                let (is_known, where_not) = match provider {
-                    Provider::Archive(archive, _) => {
-                        let earlier = match &mut earlier {
-                            Some(earlier) => earlier,
-                            None => earlier.insert(self.earlier(archive).await?),
-                        };
-                        (earlier.contains(&(name.clone(), *current)), "no export in this archive contains".to_owned())
-                    }
-                    // If it has the image, the tag was moved there and not here.
-                    Provider::Registry(other) => {
-                        (other.has(&repository, current).await?, format!("{other} does not have"))
-                    }
-                };
-                if is_known
-                    && matches!(provider, Provider::Registry(_))
-                    && self.has_left(&repository, &tag, &image.digest).await?
-                {
-                    conflicts.push(format!("{name} would return to an earlier image"));
-                    continue;
-                }
-                if !is_known {
-                    conflicts.push(format!("{name} points at {current}, which {where_not}"));
-                    continue;
-                }
-            }
-            changes.push(Change {
-                repository: repository.into(),
-                tag: tag.into(),
-                digest: Some(image.digest.to_string()),
-                if_match: current.map(|current| format!("\"{current}\"")),
-                if_none_match: current.is_none().then(|| "*".into()),
-            });
-        }
-        let (mut changed, mut batches) = (0, Vec::new());
-        while !changes.is_empty() {
-            batches.push(changes.split_off(changes.len().saturating_sub(TAGS)));
-        }
-        while let Some(mut batch) = batches.pop() {
-            let body = Transaction { changes: batch };
-            let refusal = api::patiently(async || {
-                let post = self.node.open(Method::POST, "/api/v1/transactions", |request| request.json(&body));
-                match api::succeeded(post.await.map_err(Failure::Temporary)?).await {
-                    Ok(_) => Ok(None),
-                    Err(Failure::Final(reason)) => Ok(Some(reason)),
-                    Err(temporary) => Err(temporary),
-                }
-            })
-            .await
-            .context("cannot change tags: run the import again")?;
-            batch = body.changes;
-            match (refusal, batch.as_slice()) {
-                (None, _) => changed += batch.len(),
-                (Some(reason), [Change { repository, tag, digest, .. }]) => {
-                    // The answer to an earlier attempt may have been lost.
-                    let path = format!("/v2/{repository}/manifests/{tag}");
-                    let now = self.node.open(Method::HEAD, &path, |request| request).await?;
-                    match now.headers().get(DOCKER_CONTENT_DIGEST.as_str()).and_then(|now| now.to_str().ok()) {
-                        Some(now) if Some(now) == digest.as_deref() => changed += 1,
-                        _ => conflicts.push(format!("{repository}:{tag}: {reason:#}")),
-                    }
-                }
-                // A refused tag must not keep the others from being changed.
-                (Some(_), _) => {
-                    batches.push(batch.split_off(batch.len() / 2));
-                    batches.push(batch);
-                }
-            }
-        }
-        Ok((changed, conflicts))
-    }
-
-    /// The images of all exports in the archive up to the chosen one, by name.
-    async fn earlier(&self, archive: &Archive) -> anyhow::Result<HashSet<(String, Digest)>> {
-        let mut earlier = HashSet::new();
-        for export in archive.list(EXPORTS).await? {
-            let index: Index = archive.get(export.location.as_ref()).await?;
-            let revision = index.annotations.get(REVISION).and_then(|revision| revision.parse().ok());
-            if self.revision.is_some_and(|chosen| revision.is_none_or(|revision: u64| revision > chosen)) {
-                continue;
-            }
-            for image in index.manifests {
-                if let Ok(Destination { repository, tag: Some(tag) }) = self.reference(&image) {
-                    earlier.insert((format!("{repository}:{tag}"), image.digest));
-                }
-            }
-        }
-        Ok(earlier)
-    }
-
     /// Applies the documents in the archive, or says that there are some.
     async fn apply(&self, archive: &Archive, digest: &Digest) -> anyhow::Result<()> {
         if !self.everything {
@@ -540,7 +514,7 @@ impl Import {
             return Ok(());
         }
         let text = archive.manifest(digest).await?;
-        let put = self.node.send(Method::PUT, "/api/v1/documents", |request| request.body(text));
+        let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", |request| request.body(text));
         put.await.context("cannot apply the documents")?;
         say("Applied users, access rules, policies and settings.");
         Ok(())

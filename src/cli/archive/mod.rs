@@ -5,6 +5,7 @@
 
 mod export;
 mod import;
+mod missing;
 mod other_registry;
 mod prune;
 mod store;
@@ -39,6 +40,10 @@ const REFERENCE: &str = "org.opencontainers.image.ref.name";
 
 /// The annotation with the time of an export.
 const CREATED: &str = "org.opencontainers.image.created";
+
+/// The annotation with the time at which a tag was last pushed or moved. Tags with the same time are listed in the order
+/// in which they moved. Exports of releases before 0.12 do not have it.
+const PUSHED: &str = "flotilla.pushed";
 
 /// The annotation with the revision of an export.
 const REVISION: &str = "flotilla.revision";
@@ -125,16 +130,19 @@ async fn has_images_elsewhere(archive: &Archive) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-/// Gets all pages of the images at a revision, or at the current one. Waits once for nodes that may only be restarting.
+/// Gets all pages of the images at a revision, or at the current one; with `only_tags`, without the manifests. Waits once
+/// for nodes that may only be restarting.
 async fn list_images(
     node: &Node,
     revision: Option<u64>,
     repository: &str,
+    only_tags: bool,
     mut each: impl AsyncFnMut(Images) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let revision = revision.map_or_else(String::new, |revision| format!("&revision={revision}"));
     let repository = percent_encoding::utf8_percent_encode(repository, percent_encoding::NON_ALPHANUMERIC);
-    let mut next = Some(format!("/api/v1/images?repository={repository}{revision}"));
+    let what = if only_tags { "&manifests=false" } else { "" };
+    let mut next = Some(format!("/api/v1/images?repository={repository}{revision}{what}"));
     let mut missing_since = None;
     while let Some(path) = next {
         let (page, after) = api::patiently(async || {

@@ -3,6 +3,7 @@
 use anyhow::Context as _;
 
 use super::home::DescribedNode;
+use crate::cli::api::Node;
 use crate::cli::registry_client::{Place, Pull, RegistryClient, Trouble};
 use crate::cli::test_image::Image;
 
@@ -12,7 +13,8 @@ pub(super) const TAG: &str = "latest";
 
 /// Pushes the image to the first node and pulls it by tag from each of the others. Returns a summary.
 pub(super) async fn run(nodes: Vec<DescribedNode>) -> anyhow::Result<String> {
-    let registry = RegistryClient::new(nodes)?;
+    // The demo only runs if nobody has to log in.
+    let registry = RegistryClient::new(nodes, &Node::default())?;
     let (first, others) = registry.nodes().split_first().context("there are no nodes")?;
     let image = Image::with_layer(layer()?.into());
     let place = Place { repository: REPOSITORY.to_owned(), tag: TAG.to_owned() };

@@ -2,21 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
-use reqwest::Client;
+use anyhow::{Context as _, anyhow, ensure};
+use futures::future::join_all;
+use tokio::time::timeout;
 
 use crate::api::status::{ClusterStatus, Role, Verdict};
 use crate::cli::api::Node;
 use crate::cli::dev::DescribedNode;
+use crate::cli::registry_client::RegistryClient;
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Asks all nodes for the state of the cluster.
 pub(super) struct Observer {
-    /// The nodes that the drill sends requests to.
-    pub(super) nodes: Vec<DescribedNode>,
-    http: Client,
+    /// The client of the nodes that the drill sends requests to.
+    pub(super) registry: RegistryClient,
 }
 
 impl Observer {
@@ -24,26 +25,24 @@ impl Observer {
     /// line.
     ///
     /// # Errors
-    /// No node answers.
+    /// No node answers, or the user may not see the state of the cluster.
     pub(super) async fn new(named: &Node) -> anyhow::Result<Self> {
-        let http = Client::builder().no_proxy().connect_timeout(Duration::from_secs(1)).timeout(ANSWER_WITHIN).build();
-        let http = http.context("cannot create an HTTP client")?;
         let (status, _): (ClusterStatus, _) = named.get("/api/v1/cluster").await?;
         let node = |name: &str, url: &str| DescribedNode {
             name: name.to_owned(),
             url: url.trim_end_matches('/').to_owned(),
             ..DescribedNode::default()
         };
-        let members = Self { nodes: status.nodes.iter().map(|member| node(&member.name, &member.url)).collect(), http };
-        let asked = members.nodes.iter().map(|member| members.status_by(member));
-        // In the network of the drill, these addresses may belong to another cluster.
-        let is_same = |answer: &anyhow::Result<ClusterStatus>| {
-            answer.as_ref().is_ok_and(|answer| answer.cluster_id == status.cluster_id)
-        };
-        if futures::future::join_all(asked).await.iter().all(is_same) {
-            return Ok(members);
+        let members = status.nodes.iter().map(|member| node(&member.name, &member.url)).collect();
+        if let Ok(registry) = RegistryClient::new(members, named) {
+            let members = Self { registry };
+            let are_members = timeout(ANSWER_WITHIN, members.registry.is_in(&status.cluster_id)).await;
+            if are_members == Ok(true) && members.statuses().await.iter().all(Result::is_ok) {
+                return Ok(members);
+            }
         }
-        Ok(Self { nodes: named.urls().iter().map(|url| node(url.authority(), url.as_str())).collect(), ..members })
+        let nodes = named.urls().iter().map(|url| node(url.authority(), url.as_str())).collect();
+        Ok(Self { registry: RegistryClient::new(nodes, named)? })
     }
 
     /// Waits until every node reports a healthy cluster. Returns the number of voters.
@@ -64,8 +63,8 @@ impl Observer {
     /// The cluster is not healthy, or has fewer voters than `wanted`; says why.
     pub(super) async fn require_healthy(&self, wanted: usize) -> anyhow::Result<usize> {
         let mut voters = 0;
-        for node in &self.nodes {
-            let status = self.status_by(node).await?;
+        for (node, status) in self.registry.nodes().iter().zip(self.statuses().await) {
+            let status = status?;
             ensure!(status.verdict == Verdict::Healthy, "{} reports: {}", node.name, status.sentence());
             voters = status.nodes.iter().filter(|member| member.role != Role::Learner).count();
             ensure!(voters >= wanted, "{} reports {voters} voters instead of {wanted}", node.name);
@@ -73,13 +72,18 @@ impl Observer {
         Ok(voters)
     }
 
-    async fn status_by(&self, node: &DescribedNode) -> anyhow::Result<ClusterStatus> {
-        let ready = self.http.get(format!("{}/readyz", node.url)).send().await;
-        let ready = ready.with_context(|| format!("{} does not answer", node.name))?;
-        if !ready.status().is_success() {
-            bail!("{} is not ready", node.name);
-        }
-        let answer = self.http.get(format!("{}/api/v1/cluster", node.url)).send().await?.error_for_status()?;
-        answer.json().await.with_context(|| format!("cannot parse the response of {}", node.name))
+    /// The state of the cluster as each node reports it.
+    async fn statuses(&self) -> Vec<anyhow::Result<ClusterStatus>> {
+        let asked = self.registry.nodes().iter().enumerate().map(async |(number, node)| {
+            let there = self.registry.only(number);
+            let answer = timeout(ANSWER_WITHIN, async {
+                there.get("/readyz").await?;
+                there.get("/api/v1/cluster").await
+            });
+            let answer = answer.await.with_context(|| format!("{} does not answer", node.name))?;
+            let answer = answer.map_err(|trouble| anyhow!("{}: {}", node.name, trouble.reason))?;
+            serde_json::from_slice(&answer).with_context(|| format!("cannot parse the response of {}", node.name))
+        });
+        join_all(asked).await
     }
 }

@@ -15,7 +15,6 @@ use tokio::task::JoinSet;
 use super::figures::{Figures, Kind, Phase};
 use super::ledger::{Ledger, Pushed};
 use super::moving_tag::MovingTag;
-use crate::cli::dev::DescribedNode;
 use crate::cli::registry_client::{Outcome, Place, Pull, RegistryClient, Trouble};
 use crate::cli::test_image::{Image, digest};
 
@@ -66,15 +65,15 @@ enum Operation {
 }
 
 impl Rehearsal {
-    pub(super) fn begin(nodes: Vec<DescribedNode>) -> anyhow::Result<Self> {
-        Ok(Self {
+    pub(super) fn begin(registry: RegistryClient) -> Self {
+        Self {
             run: format!("{:08x}", rand::random::<u32>()),
-            registry: RegistryClient::new(nodes)?,
+            registry,
             began: Instant::now(),
             figures: Mutex::new(Figures::new()),
             ledger: Mutex::default(),
             tag: Mutex::default(),
-        })
+        }
     }
 
     /// The time since the start of the drill.
@@ -94,7 +93,7 @@ impl Rehearsal {
     }
 
     /// The full name of a repository of this drill.
-    fn repository(&self, name: impl std::fmt::Display) -> String {
+    pub(super) fn repository(&self, name: impl std::fmt::Display) -> String {
         format!("drill/{}/{name}", self.run)
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
+use reqwest::{Method, StatusCode};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, timeout};
@@ -17,9 +18,11 @@ use super::load::{Load, Rehearsal};
 use super::objectives::{Measured, Objective};
 use super::read_back::{delete_all, read_back};
 use super::report::{ReadBack, Report};
-use crate::cli::api::Node;
+use crate::cli::api::{Node, accepted};
 use crate::cli::complain;
 
+/// How long to wait for the answer whether the user may run a drill.
+const PERMITTED_WITHIN: Duration = Duration::from_secs(3);
 /// How long to wait for a healthy cluster at the beginning.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 /// How long the load must run without errors before measuring starts.
@@ -53,7 +56,8 @@ pub(super) async fn run(named: &Node, order: &Order) -> anyhow::Result<Report> {
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
     };
     let observer = Observer::new(named).await?;
-    let rehearsal = Arc::new(Rehearsal::begin(observer.nodes.clone())?);
+    let rehearsal = Arc::new(Rehearsal::begin(observer.registry.clone()));
+    check_permission(named, &rehearsal).await?;
     let done = tokio::select! {
         () = told_to_stop() => Err(anyhow::anyhow!("interrupted")),
         done = rehearse(order, &observer, &rehearsal) => done,
@@ -68,11 +72,25 @@ pub(super) async fn run(named: &Node, order: &Order) -> anyhow::Result<Report> {
     done
 }
 
+/// Checks that the user may push and delete. Otherwise, the drill would wait for a load that never succeeds.
+async fn check_permission(named: &Node, rehearsal: &Rehearsal) -> anyhow::Result<()> {
+    // It does not exist, so nothing is deleted. The permission to delete includes all others that the load needs.
+    let path = format!("/api/v1/repositories/{}", rehearsal.repository("none"));
+    match named.open(Method::DELETE, &path, |request| request.timeout(PERMITTED_WITHIN)).await {
+        Ok(answer) if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&answer.status()) => {
+            let needed = "a drill needs the permissions `audit`, and `manage` for the repositories drill/**";
+            accepted(answer).await.map(drop).context(needed)
+        }
+        // Refusals are immediate. Everything else may take until the cluster is healthy.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 async fn rehearse(order: &Order, observer: &Observer, rehearsal: &Arc<Rehearsal>) -> anyhow::Result<Report> {
     let started_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     rehearsal.note(format_args!("waiting up to {} s for a healthy cluster", HEALTHY_WITHIN.as_secs()));
     let voters = observer.until_healthy(1, HEALTHY_WITHIN).await.context("the cluster is not healthy")?;
-    let names: Vec<&str> = observer.nodes.iter().map(|node| node.name.as_str()).collect();
+    let names: Vec<&str> = observer.registry.nodes().iter().map(|node| node.name.as_str()).collect();
     rehearsal.note(format_args!("the cluster is healthy; starting the load on {}", names.join(", ")));
     let mut load = Load::start(rehearsal);
     let problems = tokio::select! {

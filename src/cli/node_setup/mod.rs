@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use reqwest::Url;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
+use crate::pem;
 use containerd::Containerd;
 use files::Setup;
 
@@ -81,7 +82,7 @@ impl NodeSetup {
         for mirror in &self.mirrors {
             mirrors.push(reachable(mirror).await?);
         }
-        let ca = self.ca.as_deref().map(certificate).transpose()?;
+        let ca = self.ca.as_deref().map(pem::certificates).transpose()?.map(|found| pem::write(&found));
         // Otherwise, all machines would pull from the first node.
         let machine = fs::read(self.root.join("etc/machine-id")).unwrap_or_default();
         let first = machine.into_iter().map(usize::from).sum::<usize>() % mirrors.len();
@@ -168,12 +169,6 @@ async fn reachable(mirror: &Url) -> anyhow::Result<String> {
 /// The host and port of a URL.
 fn address(url: &Url) -> String {
     format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
-}
-
-fn certificate(file: &Path) -> anyhow::Result<String> {
-    let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-    ensure!(text.contains("-----BEGIN CERTIFICATE-----"), "{} contains no certificate", file.display());
-    Ok(text)
 }
 
 /// Where an absolute path of the machine is, seen from here.

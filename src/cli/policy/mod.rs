@@ -6,7 +6,7 @@ mod webhooks;
 
 use std::process::ExitCode;
 
-use crate::cli::api;
+use crate::cli::{api, former};
 
 /// Explain and test image policies. Use `flotilla apply` to apply them.
 #[derive(Debug, clap::Subcommand)]
@@ -14,6 +14,8 @@ pub(super) enum PolicyCommand {
     Explain(explain::Explain),
     Test(test::Test),
     Webhooks(webhooks::Webhooks),
+    #[command(flatten)]
+    Former(former::Policy),
 }
 
 impl PolicyCommand {
@@ -22,6 +24,7 @@ impl PolicyCommand {
             Self::Test(test) => return test.run(),
             Self::Explain(explain) => api::run(explain.run())?,
             Self::Webhooks(webhooks) => api::run(webhooks.run())?,
+            Self::Former(former) => api::run(former.run())?,
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -2,16 +2,15 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use reqwest::Url;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 use crate::admission::configuration::{Target, configurations};
 use crate::cli::api::Node;
 use crate::cli::documents::texts;
 use crate::documents::settings::Settings;
 use crate::documents::yaml;
+use crate::pem;
 
 /// Print the webhook configurations, for `kubectl apply -f -`.
 ///
@@ -59,9 +58,7 @@ fn namespace(text: &str) -> Result<String, &'static str> {
 
 impl Webhooks {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let authority = std::fs::read(&self.ca).with_context(|| format!("cannot read {}", self.ca.display()))?;
-        let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&authority).collect();
-        ensure!(certificates.is_ok_and(|found| !found.is_empty()), "{} contains no PEM certificate", self.ca.display());
+        let authority = pem::write(&pem::certificates(&self.ca)?).into_bytes();
         if let Some(url) = &self.webhook_url {
             ensure!(url.scheme() == "https", "{url} must begin with https: Kubernetes only calls webhooks over TLS");
         }

@@ -180,9 +180,9 @@ impl LogStore {
     /// How long the writer thread has been busy with its current write; zero if it is idle. Never blocks.
     ///
     /// # Errors
-    /// `Closed`: the thread has ended.
+    /// The first error of any read or write: the store is closed, and the node must stop.
     pub fn busy_for(&self) -> Result<Duration, StorageError> {
-        self.shared().database.check_open().map(|()| self.shared().pulse.busy_for())
+        self.shared().database.failure().map(|()| self.shared().pulse.busy_for())
     }
 
     fn shared(&self) -> &Shared {

@@ -145,7 +145,7 @@ impl Shared {
             state.queued_bytes = 0;
             state.queue.drain(..).collect()
         };
-        self.database.close();
+        self.database.close(error.clone());
         self.work_queued.notify_all();
         self.room.notify_all();
         self.closing.notify_all();
@@ -209,6 +209,10 @@ impl Shared {
             let changed = self.state.lock().removals != removals;
             match found {
                 Err(StorageError::Corrupt { .. }) if changed => {}
+                Err(error @ StorageError::Corrupt { .. }) => {
+                    self.fail(error.clone());
+                    return Err(error);
+                }
                 found => return found,
             }
         }

@@ -159,6 +159,9 @@ pub(super) fn load(database: &Database) -> Result<Contents, StorageError> {
         }
         Ok(())
     })?;
+    if let Some((first, _)) = contents.bounds.filter(|(first, _)| *first > floor) {
+        damage.get_or_insert(format!("the log begins at entry {first}, but everything from {floor} on must be there"));
+    }
     match damage {
         Some(what) => Err(StorageError::Corrupt { what }),
         None => Ok(contents),

@@ -236,8 +236,11 @@ fn a_flipped_bit_in_an_entry_is_an_error_not_an_absence() {
     database.run("damaging", |db| db.insert(key, value)).unwrap();
     drop(database);
     let log = open(dir.path());
-    assert!(matches!(log.read(0, 5, u64::MAX), Err(StorageError::Corrupt { .. })));
     assert_eq!(log.read(0, 2, u64::MAX).unwrap().len(), 2);
+    assert!(log.busy_for().is_ok());
+    assert!(matches!(log.read(0, 5, u64::MAX), Err(StorageError::Corrupt { .. })));
+    assert!(matches!(log.read(0, 2, u64::MAX), Err(StorageError::Closed)));
+    assert!(matches!(log.busy_for(), Err(StorageError::Corrupt { what }) if what.contains("entry 2")));
 }
 
 #[test]
@@ -442,4 +445,18 @@ fn a_writer_thread_that_does_not_get_on_is_seen_without_waiting_for_it() {
         assert!(Instant::now() < until, "the thread has ended");
     }
     assert!(matches!(log.busy_for(), Err(StorageError::Closed)));
+}
+
+#[test]
+fn a_log_without_its_first_entries_is_damage() {
+    let (dir, log) = log();
+    append(&log, 0..9);
+    wait(|done| log.purge_through(2, vec![], done)).unwrap();
+    drop(log);
+    drop(open(dir.path()));
+    let database = Database::open(&dir.path().join(FOLDER), Options { cache_bytes: CACHE_BYTES }).unwrap();
+    database.run("damaging", |db| db.remove(rows::entry_key(3, 0))).unwrap();
+    drop(database);
+    let error = LogStore::open(dir.path()).err().unwrap();
+    assert!(matches!(&error, StorageError::Corrupt { what } if what.contains("begins at entry 4")), "{error}");
 }

@@ -138,6 +138,11 @@ impl Buffered {
         Ok(())
     }
 
+    /// How many batches have been written.
+    pub(super) fn written(&self) -> u64 {
+        self.control.lock().written
+    }
+
     pub(super) fn unflushed_bytes(&self) -> u64 {
         self.unflushed_bytes.load(Ordering::Relaxed)
     }
@@ -225,7 +230,7 @@ impl Buffered {
     /// Closes the store. All waiting and later calls get this error.
     pub(super) fn fail(&self, error: StorageError) {
         let mut control = self.control.lock();
-        self.database.close();
+        self.database.close(error.clone());
         control.failed.get_or_insert(error);
         self.work.notify_one();
         self.progress.notify_all();

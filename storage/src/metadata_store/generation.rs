@@ -118,7 +118,7 @@ impl Generation {
 
     pub(super) fn busy_for(&self) -> Result<Duration, StorageError> {
         let buffered = self.buffered()?;
-        buffered.database.check_open().map(|()| buffered.pulse.busy_for())
+        buffered.database.failure().map(|()| buffered.pulse.busy_for())
     }
 
     /// Flushes everything and marks the generation as complete. From then on, the next start uses it.

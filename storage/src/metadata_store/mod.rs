@@ -21,6 +21,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::database;
 use crate::error::StorageError;
+use drain::Buffered;
 use generation::Generation;
 pub use install::Install;
 pub use row_stream::RowStream;
@@ -137,9 +138,24 @@ impl MetadataStore {
     /// Never blocks for long.
     ///
     /// # Errors
-    /// `Closed`: the thread has ended.
+    /// The first error of any read or write: the store is closed, and the node must stop.
     pub fn busy_for(&self) -> Result<Duration, StorageError> {
         self.current().busy_for()
+    }
+
+    /// Increases with each batch that is written, and with each install.
+    pub fn batches(&self) -> (u64, u64) {
+        let current = self.current();
+        (current.number(), current.buffered().map_or(0, Buffered::written))
+    }
+
+    /// Closes the store, because a row that was read is damaged. From then on, [`MetadataStore::busy_for`] returns this
+    /// reason.
+    pub fn close(&self, reason: &StorageError) {
+        if let Ok(buffered) = self.current().buffered() {
+            tracing::error!(error = %reason, "the state is closed");
+            buffered.fail(reason.clone());
+        }
     }
 
     /// The number of the current generation.

@@ -276,3 +276,26 @@ fn split_bodies_leave_none_of_sleds_unsynced_files() {
     assert_eq!(store.scan(b"", None, 1).unwrap(), []);
     assert_eq!(std::fs::read_dir(dir.path().join("state-1/blobs")).unwrap().count(), 0);
 }
+
+#[test]
+fn a_damaged_page_closes_the_store_with_the_reason_when_it_is_read() {
+    let (dir, store) = store();
+    store.write(&vec![row("a", "the value in question"), row("b", "another one")]).unwrap();
+    store.flush().unwrap();
+    drop(store);
+    // The first start only knows where the page is. It is read when somebody needs it.
+    let store = MetadataStore::open(dir.path()).unwrap();
+    let path = dir.path().join("state-1/db");
+    let mut bytes = std::fs::read(&path).unwrap();
+    let places: Vec<_> = bytes.windows(21).enumerate().filter(|(_, found)| found == b"the value in question").collect();
+    let places: Vec<usize> = places.into_iter().map(|(at, _)| at).collect();
+    assert!(!places.is_empty());
+    places.into_iter().for_each(|at| bytes[at] ^= 1);
+    // Written in place, as sled has the file open.
+    std::fs::write(&path, bytes).unwrap();
+    assert!(store.busy_for().is_ok(), "nobody has read it");
+    assert!(matches!(store.get(b"a"), Err(StorageError::Sled { .. })));
+    assert!(matches!(store.get(b"b"), Err(StorageError::Closed)));
+    let reason = store.busy_for().unwrap_err();
+    assert!(matches!(&reason, StorageError::Sled { path, .. } if *path == dir.path().join("state-1")), "{reason}");
+}

@@ -179,7 +179,7 @@ fn after_a_failed_drain_everything_is_refused() {
         assert!(matches!(waits.join().unwrap(), Err(StorageError::Closed)));
     });
     assert!(store.flush().is_err());
-    assert!(matches!(store.busy_for(), Err(StorageError::Closed)));
+    assert!(matches!(store.busy_for(), Err(StorageError::Sled { message, .. }) if message.contains("on purpose")));
     assert!(store.write(&vec![row("b", "1")]).is_err());
     assert!(store.write(&Rows::new()).is_err());
     assert!(store.get(b"b").is_err());
@@ -199,7 +199,7 @@ fn writers_that_wait_learn_of_a_failed_drain() {
             })
         });
         eventually("the memtable fills", || store.unflushed_bytes() > 4 << 20);
-        generation.buffered().unwrap().database.close();
+        generation.buffered().unwrap().database.close(StorageError::Closed);
         drop(reading);
         assert!(writer.join().unwrap().is_err());
     });

@@ -1,0 +1,200 @@
+//! Notices a node whose disk is an older copy, for example because a snapshot of its volume was restored. Such a node
+//! lacks log entries that it had confirmed and that may have been committed because of this, and it has forgotten its
+//! last votes. So its disk counts as lost, and it must not take part under its old id.
+//!
+//! The node cannot see this by itself: its log looks like one that is merely behind. But the other members remember how
+//! far each node had confirmed the log. A node reports this to them every second. Before it takes part after a start, it
+//! asks them. Until it knows, the members that remember more do not count it.
+//!
+//! They only remember it in memory. Otherwise, a cluster whose volumes were all restored from copies of slightly
+//! different ages could not start again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
+
+use crate::consensus::Consensus;
+use crate::member::NodeId;
+use crate::network::{Call, LogReport, PeerClient};
+
+/// How often a node reports how far it has confirmed the log.
+const REPORTED_EACH: Duration = Duration::from_secs(1);
+
+/// How long a member may take to answer. If all nodes start together, none answers, and each waits this long.
+const LIMIT: Duration = Duration::from_millis(500);
+
+/// What this node remembers about the logs of the other members. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Confirmed(Arc<Mutex<BTreeMap<NodeId, Known>>>);
+
+#[derive(Clone, Copy, Default)]
+struct Known {
+    /// The highest index that was committed and that the node had on its disk.
+    index: u64,
+    /// The node no longer has the log up to there.
+    is_lost: bool,
+}
+
+impl Confirmed {
+    /// The highest committed index that the node had on its disk, as far as this process knows.
+    pub(crate) fn index(&self, id: NodeId) -> u64 {
+        self.0.lock().get(&id).map_or(0, |known| known.index)
+    }
+
+    /// Whether the node lacks a part of the log that it had confirmed.
+    pub(crate) fn is_lost(&self, id: NodeId) -> bool {
+        self.0.lock().get(&id).is_some_and(|known| known.is_lost)
+    }
+
+    /// The node has the log up to this index, which is committed.
+    pub(crate) fn advance(&self, id: NodeId, index: u64) {
+        let mut nodes = self.0.lock();
+        let known = nodes.entry(id).or_default();
+        known.index = known.index.max(index);
+    }
+
+    /// Sets whether the node lacks a part of the log that it had confirmed.
+    pub(crate) fn set_lost(&self, id: NodeId, is_lost: bool) {
+        let mut nodes = self.0.lock();
+        let known = nodes.entry(id).or_default();
+        if is_lost && !known.is_lost {
+            tracing::error!(
+                node_id = format!("{id:012x}"),
+                log_index = known.index,
+                "a node lacks log entries that it had confirmed, because its disk is an older copy. It does not count \
+                 until it is rebuilt: flotilla node rebuild"
+            );
+        }
+        known.is_lost = is_lost;
+    }
+
+    /// Forgets everything about nodes that are not members.
+    fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.0.lock().retain(|id, _| is_member(*id));
+    }
+}
+
+/// Reports to the other members, and returns how far this node had confirmed the log, as far as they remember.
+async fn report(client: &PeerClient, others: &[(NodeId, String)], report: LogReport) -> u64 {
+    let asked =
+        others.iter().map(|(id, address)| client.call::<_, u64>(address, Some(*id), Call::LogReport, &report, LIMIT));
+    // Releases before 0.12 refuse this call.
+    join_all(asked).await.into_iter().flatten().max().unwrap_or(0)
+}
+
+/// Why a node must stop whose log ends at `last`, although it had confirmed it up to `known`.
+fn reason(last: u64, known: u64) -> String {
+    format!(
+        "the disk of this node is an older copy: its log ends at index {last}, but it had confirmed it up to index {known} \
+         to the other nodes. It must not vote any more. Copy what it lacks from them: flotilla node rebuild"
+    )
+}
+
+/// Checks whether a node with data still has the log that it had confirmed. `last` is the index of its last entry.
+///
+/// # Errors
+/// Why it must not take part, and what the operator can do.
+pub(crate) async fn check(
+    client: &PeerClient,
+    id: NodeId,
+    others: &[(NodeId, String)],
+    last: u64,
+) -> Result<(), String> {
+    let known = report(client, others, LogReport { id, index: 0, is_lost: false }).await;
+    if known <= last {
+        return Ok(());
+    }
+    // Also for members that do not remember this.
+    report(client, others, LogReport { id, index: 0, is_lost: true }).await;
+    Err(reason(last, known))
+}
+
+impl Consensus {
+    /// Whether a member lacks log entries that it had confirmed, because its disk is an older copy. It does not count as
+    /// reachable then.
+    pub fn has_lost_log(&self, id: NodeId) -> bool {
+        self.inner.confirmed.is_lost(id)
+    }
+
+    /// Answers another member's report: how far it had confirmed the log.
+    pub(crate) fn log_reported(&self, report: LogReport) -> u64 {
+        let LogReport { id, index, is_lost } = report;
+        if !self.members().iter().any(|member| member.id == id) {
+            return 0;
+        }
+        self.follow_replication();
+        let confirmed = &self.inner.confirmed;
+        confirmed.advance(id, index);
+        confirmed.set_lost(id, is_lost);
+        confirmed.index(id)
+    }
+
+    /// A leader knows at once what its followers have confirmed. An entry that is not committed does not count: the next
+    /// leader may remove it.
+    fn follow_replication(&self) {
+        let metrics = self.raft().metrics().borrow_watched().clone();
+        let committed = metrics.cluster_committed.map_or(0, |log_id| log_id.index);
+        for (id, matched) in metrics.replication.into_iter().flatten() {
+            self.inner.confirmed.advance(id, matched.map_or(0, |log_id| log_id.index).min(committed));
+        }
+    }
+
+    /// Reports to the other members how far this node has confirmed the log. Returns how far it had, as far as they
+    /// remember.
+    pub(crate) async fn report_log(&self) -> u64 {
+        let (id, members) = (self.node_id(), self.members());
+        let others = members.iter().filter(|member| member.id != id);
+        let others: Vec<_> = others.map(|other| (other.id, other.record.peer_address.clone())).collect();
+        let synced = self.raft().watch_log_progress().get().and_then(|synced| synced.last_log_id);
+        // Entries may be applied before they are synced. After a power cut, they would be missing.
+        let index = synced.map_or(0, |log_id| log_id.index).min(self.applied_index());
+        report(self.client(), &others, LogReport { id, index, is_lost: self.has_lost_log(id) }).await
+    }
+
+    /// Keeps the other members informed until this node stops. Stops it if they remember more than it has.
+    pub(crate) async fn watch_log(self) {
+        let mut ticks = tokio::time::interval(REPORTED_EACH);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            self.follow_replication();
+            let members = self.members();
+            self.inner.confirmed.retain(|id| members.iter().any(|member| member.id == id));
+            let known = self.report_log().await;
+            // Asked only now, because the log may have grown since the report.
+            let last = self.raft().with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index)).await;
+            let Ok(last) = last else { return };
+            if known > last {
+                self.inner.confirmed.set_lost(self.node_id(), true);
+                self.report_log().await;
+                self.stop_because(reason(last, known));
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_reports_less_after_a_restart_is_still_known_to_have_confirmed_more() {
+        let confirmed = Confirmed::default();
+        confirmed.advance(1, 70);
+        confirmed.advance(1, 0);
+        assert_eq!((confirmed.index(1), confirmed.index(2)), (70, 0));
+        confirmed.set_lost(1, true);
+        assert!(confirmed.is_lost(1) && !confirmed.is_lost(2));
+        // Its newer disk is back.
+        confirmed.set_lost(1, false);
+        assert!(!confirmed.is_lost(1));
+        // It was rebuilt, and has another id.
+        confirmed.retain(|id| id != 1);
+        assert_eq!(confirmed.index(1), 0);
+    }
+}

@@ -1,0 +1,132 @@
+//! Reads the whole state of a stopped node.
+
+use flotilla_storage::{Keyspace, StorageError};
+use serde::de::DeserializeOwned;
+use uuid::Uuid;
+
+use super::Registry;
+use crate::command::Answer;
+use crate::names::{DocumentName, RepositoryName, Tag};
+use crate::records::{
+    BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Place, Referrer,
+    RepositoryRecord, RulesRecord, SpaceRecord, TagRecord, TagVersion, TotalSize,
+};
+use crate::state_machine::journal::envelopes;
+use crate::state_machine::{Layout, keys};
+use crate::state_store::{AppliedRow, Checksum};
+
+impl Registry {
+    /// Reads and decodes every row, and compares all of them with the stored checksum. Returns their number.
+    ///
+    /// # Errors
+    /// Damaged data. The text names the row if it can be read at all.
+    pub fn verify(&self) -> Result<u64, StorageError> {
+        Checksum::verify(&self.store)?;
+        let mut rows = 0;
+        for space in Keyspace::ALL {
+            self.each_row(&[space.prefix()], |key, stored| {
+                rows += 1;
+                self.verify_row(space, key, stored).map_err(|problem| match problem {
+                    StorageError::Corrupt { what } => {
+                        StorageError::corrupt(format!("the row {} of the state: {what}", key.escape_ascii()))
+                    }
+                    other => other,
+                })
+            })?;
+        }
+        Ok(rows)
+    }
+
+    fn verify_row(&self, space: Keyspace, key: &[u8], stored: &[u8]) -> Result<(), StorageError> {
+        match space {
+            Keyspace::Meta => self.verify_meta(key, stored),
+            Keyspace::Repository => {
+                keys::text_after::<RepositoryName>(key, 1)?;
+                self.verify_as::<RepositoryRecord>(key, stored)
+            }
+            Keyspace::Tag => {
+                keys::text_after::<Tag>(key, key.iter().position(|byte| *byte == 0).map_or(key.len(), |end| end + 1))?;
+                self.verify_as::<TagRecord>(key, stored)
+            }
+            Keyspace::Manifest => {
+                keys::parse_held(key)?;
+                self.verify_as::<ManifestRecord>(key, stored)
+            }
+            Keyspace::Link => {
+                keys::parse_held(key)?;
+                self.verify_as::<LinkRecord>(key, stored)
+            }
+            Keyspace::Former => {
+                keys::parse_held(key)?;
+                self.verify_as::<FormerManifest>(key, stored)
+            }
+            Keyspace::Child => {
+                keys::parse_held(key)?;
+                self.verify_as::<Parents>(key, stored)
+            }
+            Keyspace::Use | Keyspace::Untagged | Keyspace::Pulled => {
+                keys::parse_held(key)?;
+                self.verify_as::<u64>(key, stored)
+            }
+            Keyspace::Fetched => keys::parse_held(key).map(drop),
+            Keyspace::Blob => self.verify_as::<BlobRecord>(key, stored),
+            Keyspace::File | Keyspace::Pair | Keyspace::Folder => self.verify_as::<u64>(key, stored),
+            Keyspace::Request => self.verify_envelopes::<(Uuid, Answer)>(stored),
+            Keyspace::Change => self.verify_envelopes::<(Place, Change)>(stored),
+            Keyspace::History => {
+                keys::revision_of_version(key)?;
+                self.verify_as::<TagVersion>(key, stored)
+            }
+            Keyspace::Document => {
+                keys::name_of_version::<DocumentName>(key, 1)?;
+                self.verify_as::<DocumentVersion>(key, stored)
+            }
+            Keyspace::Referrer => self.verify_as::<Referrer>(key, stored),
+            Keyspace::Garbage => keys::parse_candidate(key).map(drop),
+            Keyspace::Collected if key.starts_with(&keys::collections()) => keys::parse_collected_at(key).map(drop),
+            Keyspace::Collected => self.verify_as::<u64>(key, stored),
+            // Parts are read with the row that they belong to. The others have nothing but a key.
+            Keyspace::Part | Keyspace::Tagged => Ok(()),
+        }
+    }
+
+    fn verify_meta(&self, key: &[u8], stored: &[u8]) -> Result<(), StorageError> {
+        let is = |known: Vec<u8>| key == known;
+        let numbers = [keys::request_floor(), keys::history_floor(), keys::use_count(), keys::pulls_recorded()];
+        if numbers.iter().any(|known| key == known) || key.starts_with(&keys::kind_revision("")) {
+            self.verify_as::<u64>(key, stored)
+        } else if is(keys::applied()) {
+            self.verify_as::<AppliedRow>(key, stored)
+        } else if is(keys::checksum()) {
+            self.verify_as::<(u64, u64)>(key, stored)
+        } else if is(keys::cluster_id()) {
+            self.verify_as::<Uuid>(key, stored)
+        } else if is(keys::level()) {
+            self.verify_as::<u32>(key, stored)
+        } else if is(keys::rules()) {
+            self.verify_as::<RulesRecord>(key, stored)
+        } else if is(keys::space_rules()) {
+            self.verify_as::<SpaceRecord>(key, stored)
+        } else if is(keys::layout()) {
+            self.verify_as::<Layout>(key, stored)
+        } else if is(keys::total_size()) {
+            self.verify_as::<TotalSize>(key, stored)
+        } else if is(keys::measured()) {
+            self.verify_as::<Vec<u8>>(key, stored)
+        } else {
+            // Marks, which have nothing but a key, and rows of earlier releases.
+            Ok(())
+        }
+    }
+
+    fn verify_as<T: DeserializeOwned>(&self, key: &[u8], stored: &[u8]) -> Result<(), StorageError> {
+        self.scanned::<T>(key, stored).map(drop)
+    }
+
+    fn verify_envelopes<T: DeserializeOwned>(&self, stored: &[u8]) -> Result<(), StorageError> {
+        envelopes(stored).try_for_each(|envelope| self.decoded::<T>(envelope?).map(drop))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,72 @@
+//! What an import could not copy.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use anyhow::anyhow;
+use parking_lot::Mutex;
+
+use crate::cli::api::GaveUp;
+use crate::cli::{complain, counted};
+
+/// Collects what could not be copied. Clones share it.
+///
+/// An error with the context [`GaveUp`] concerns everything that is left, because one of the registries is away. All others
+/// concern one image or list.
+#[derive(Clone, Default)]
+pub(super) struct Missing(Arc<Mutex<Noted>>);
+
+#[derive(Default)]
+struct Noted {
+    /// A line for each image or list that has a reason of its own.
+    lines: Vec<String>,
+    /// Why nothing else can be copied.
+    end: Option<String>,
+    /// The line for the first one that was affected by the end, and the number of others.
+    left: Option<(String, usize)>,
+}
+
+impl Missing {
+    /// Notes that something was not copied.
+    pub(super) fn note(&self, name: impl Display, error: &anyhow::Error) {
+        let (mut noted, line) = (self.0.lock(), format!("{name} was not imported: {error:#}"));
+        match &mut noted.left {
+            _ if !error.is::<GaveUp>() => noted.lines.push(line),
+            Some((_, others)) => *others += 1,
+            none => *none = Some((line, 0)),
+        }
+    }
+
+    /// Returns what was found, or notes that it was not copied.
+    pub(super) fn or_note<T>(&self, name: impl Display, found: anyhow::Result<T>) -> Option<T> {
+        found.map_err(|error| self.note(name, &error)).ok()
+    }
+
+    /// From now on, nothing else can be copied.
+    pub(super) fn end(&self, reason: &anyhow::Error) {
+        self.0.lock().end.get_or_insert_with(|| reason.root_cause().to_string());
+    }
+
+    /// # Errors
+    /// Nothing else can be copied.
+    pub(super) fn check_end(&self) -> anyhow::Result<()> {
+        self.0.lock().end.as_ref().map_or(Ok(()), |reason| Err(anyhow!("{reason}").context(GaveUp::AtOnce)))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        let noted = self.0.lock();
+        noted.lines.is_empty() && noted.left.is_none()
+    }
+
+    /// Prints what was not copied.
+    pub(super) fn print(&self) {
+        let noted = self.0.lock();
+        noted.lines.iter().for_each(complain);
+        if let Some((first, others)) = &noted.left {
+            complain(first);
+            if *others > 0 {
+                complain(format_args!("{} more were not imported for the same reason", counted(*others, "image")));
+            }
+        }
+    }
+}

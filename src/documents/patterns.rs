@@ -1,0 +1,261 @@
+//! Finds patterns that can match nothing. Where a pattern protects something, such a mistake would go unnoticed until it
+//! is too late: the rule exists, but nothing is protected.
+
+use flotilla_raft::RepositoryName;
+use flotilla_raft::rules::GlobMatcher;
+
+use super::compile_pattern;
+
+/// The names that a pattern is compared with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Names {
+    Tags,
+    Repositories,
+    /// `REGISTRY/REPOSITORY`
+    Images,
+}
+
+impl Names {
+    /// Whether such a name can contain a character.
+    fn can_have(self, letter: char) -> bool {
+        letter.is_ascii_lowercase()
+            || letter.is_ascii_digit()
+            || "._-".contains(letter)
+            || match self {
+                Self::Tags => letter.is_ascii_uppercase(),
+                Self::Repositories => letter == '/',
+                Self::Images => "/:".contains(letter),
+            }
+    }
+
+    fn one(self) -> &'static str {
+        match self {
+            Self::Tags => "tag",
+            Self::Repositories => "name of a repository",
+            Self::Images => "name of an image",
+        }
+    }
+}
+
+/// A part of a pattern.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Part {
+    /// A character that stands for itself.
+    Letter(char),
+    /// `*`, `?` or a class such as `[0-9]`.
+    Wildcard,
+    /// A brace, or a comma within braces.
+    Choice,
+}
+
+/// The parts of a pattern, with their positions in bytes.
+fn parts(pattern: &str) -> Vec<(usize, Part)> {
+    let (mut parts, mut depth) = (Vec::new(), 0_usize);
+    let mut letters = pattern.char_indices().peekable();
+    while let Some((at, letter)) = letters.next() {
+        let part = match letter {
+            '\\' => Part::Letter(letters.next().map_or('\\', |(_, escaped)| escaped)),
+            '*' | '?' => Part::Wildcard,
+            '[' => {
+                letters.next_if(|(_, letter)| "!^".contains(*letter));
+                // A bracket at the beginning belongs to the class, and so does `[:digit:]`.
+                letters.next_if(|(_, letter)| *letter == ']');
+                while let Some((at, _)) = letters.next().filter(|(_, letter)| *letter != ']') {
+                    let name = pattern[at..].strip_prefix("[:").and_then(|rest| rest.split_once(":]"));
+                    if let Some((name, _)) = name {
+                        letters.by_ref().take(name.chars().count() + 3).for_each(drop);
+                    }
+                }
+                Part::Wildcard
+            }
+            '{' => {
+                depth += 1;
+                Part::Choice
+            }
+            '}' => {
+                depth = depth.saturating_sub(1);
+                Part::Choice
+            }
+            ',' if depth > 0 => Part::Choice,
+            letter => Part::Letter(letter),
+        };
+        parts.push((at, part));
+    }
+    parts
+}
+
+/// Splits a text that lists several patterns, such as `v*, latest`.
+pub(super) fn listed(pattern: &str) -> Vec<&str> {
+    let (mut listed, mut begin) = (Vec::new(), 0);
+    for (at, _) in parts(pattern).into_iter().filter(|(_, part)| *part == Part::Letter(',')) {
+        listed.push(pattern[begin..at].trim());
+        begin = at + 1;
+    }
+    listed.push(pattern[begin..].trim());
+    listed
+}
+
+/// Why a pattern, or one of its choices in braces, can match nothing; `None` if it can, as far as we can tell.
+fn obstacle(names: Names, pattern: &str) -> Option<String> {
+    let (parts, one) = (parts(pattern), names.one());
+    if parts.is_empty() {
+        return Some("it is empty".to_owned());
+    }
+    let other = parts.iter().find_map(|(_, part)| match part {
+        Part::Letter(letter) if !names.can_have(*letter) => Some(letter),
+        _ => None,
+    });
+    if let Some(letter) = other {
+        return Some(format!("no {one} can contain {letter:?}"));
+    }
+    if names == Names::Tags {
+        let is_word = !matches!(parts.first(), Some((_, Part::Letter('.' | '-'))));
+        return (!is_word).then(|| "no tag can begin with '.' or '-'".to_owned());
+    }
+    let segments: Vec<_> = parts.split(|(_, part)| *part == Part::Letter('/')).collect();
+    // The registry may have a port.
+    let skipped = usize::from(names == Names::Images);
+    segments.into_iter().skip(skipped).find_map(|segment| {
+        let letters = segment.iter().map(|(_, part)| match part {
+            Part::Letter(letter) => Some(*letter),
+            _ => None,
+        });
+        // Only segments without wildcards can be compared completely.
+        let plain = letters.collect::<Option<String>>()?;
+        match plain.parse::<RepositoryName>() {
+            _ if plain.is_empty() => Some("there is nothing before or after a slash".to_owned()),
+            parsed => parsed.err().map(|invalid| invalid.to_string()),
+        }
+    })
+}
+
+/// What the author of an impossible pattern probably meant.
+fn correction(names: Names, pattern: &str) -> String {
+    let listed = listed(pattern);
+    if listed.len() > 1 {
+        let corrected: Vec<_> = listed.into_iter().map(|one| correction(names, one)).collect();
+        return format!("{{{}}}", corrected.join(","));
+    }
+    let mut text = pattern.trim().to_owned();
+    // A regular expression.
+    if text.starts_with('^') || text.ends_with('$') {
+        text = text.trim_start_matches('^').trim_end_matches('$').replace(".*", "*");
+    }
+    if names == Names::Tags {
+        return text.rsplit([':', '/']).next().unwrap_or_default().to_owned();
+    }
+    let has_scheme = text.contains("://");
+    text = text.trim_start_matches("https://").trim_start_matches("http://").to_lowercase();
+    if names == Names::Repositories {
+        // `registry:5000/app` or `app:v1`
+        text = match text.split_once('/') {
+            Some((registry, path)) if has_scheme || registry.contains(':') => path.to_owned(),
+            _ => text,
+        };
+        text = text.split(':').next().unwrap_or_default().to_owned();
+    }
+    let is_folder = text.ends_with('/');
+    let segments: Vec<_> = text.split('/').filter(|segment| !segment.is_empty()).collect();
+    segments.join("/") + if is_folder { "/**" } else { "" }
+}
+
+/// Checks that a pattern can match a name.
+///
+/// # Errors
+/// It cannot. The message says why, and what to write instead.
+pub(crate) fn check(names: Names, pattern: &str) -> Result<(), String> {
+    let Some(obstacle) = obstacle(names, pattern) else { return Ok(()) };
+    let correction = correction(names, pattern);
+    let advice = match self::obstacle(names, &correction) {
+        None => format!("; write {correction:?}"),
+        Some(_) => String::new(),
+    };
+    Err(format!("{pattern:?} matches nothing, because {obstacle}{advice}"))
+}
+
+/// Compiles a pattern. If it `is_new`, it must be able to match something. Documents that were stored by an earlier
+/// release stay in force as they are.
+///
+/// # Errors
+/// It is invalid. The message contains the reason.
+pub(super) fn compile(names: Names, pattern: &str, is_new: bool) -> Result<GlobMatcher, String> {
+    if is_new {
+        check(names, pattern)?;
+    }
+    compile_pattern(pattern)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn what_can_match_nothing_is_refused_with_a_correction() {
+        for (names, pattern, corrected) in [
+            (Names::Tags, "v*, latest", Some("{v*,latest}")),
+            (Names::Tags, " v*", Some("v*")),
+            (Names::Tags, "^v.*$", Some("v*")),
+            (Names::Tags, "web:v*", Some("v*")),
+            (Names::Tags, "app/v*", Some("v*")),
+            (Names::Tags, "-rc*", None),
+            (Names::Tags, "^v(1|2)$", None),
+            (Names::Tags, "", None),
+            (Names::Repositories, "Prod/**", Some("prod/**")),
+            (Names::Repositories, "/prod/**", Some("prod/**")),
+            (Names::Repositories, "prod/", Some("prod/**")),
+            (Names::Repositories, "prod//app", Some("prod/app")),
+            (Names::Repositories, "prod/app:v1", Some("prod/app")),
+            (Names::Repositories, "https://reg.example/prod/**", Some("prod/**")),
+            (Names::Repositories, "reg.example:5000/prod/**", Some("prod/**")),
+            (Names::Repositories, "prod/**, team/**", Some("{prod/**,team/**}")),
+            (Names::Repositories, "prod-/**", None),
+            (Names::Repositories, "", None),
+            (Names::Images, "quay.io/evil/", Some("quay.io/evil/**")),
+            (Names::Images, "quay.io//evil/**", Some("quay.io/evil/**")),
+            (Names::Images, "quay.io/evil /app", None),
+        ] {
+            let refused = check(names, pattern).expect_err(pattern);
+            let advice = corrected.map(|corrected| format!("; write {corrected:?}"));
+            assert_eq!(refused.split_once("; write").is_some(), advice.is_some(), "{refused}");
+            assert!(refused.ends_with(&advice.unwrap_or_default()), "{pattern}: {refused}");
+        }
+    }
+
+    #[test]
+    fn what_can_match_something_is_accepted() {
+        for (names, pattern) in [
+            (Names::Tags, "V*"),
+            (Names::Tags, "{v*,latest}"),
+            (Names::Tags, "[^a-z]*"),
+            (Names::Tags, "[[:digit:]]*.[!]x]"),
+            (Names::Tags, "?"),
+            (Names::Repositories, "**"),
+            (Names::Repositories, "{prod,team/{a,b}}/**"),
+            (Names::Repositories, "prod-*/app__x"),
+            (Names::Repositories, "reg.example/prod/**"),
+            (Names::Images, "**/nginx"),
+            (Names::Images, "{quay.io/evil,docker.io/x}/**"),
+            (Names::Images, "reg:5000/a-b/*"),
+        ] {
+            assert_eq!(check(names, pattern), Ok(()), "{pattern}");
+        }
+    }
+
+    proptest! {
+        /// A refused pattern was never of use.
+        #[test]
+        fn whatever_matches_a_name_is_accepted(
+            tag in "[A-Za-z0-9_][A-Za-z0-9._-]{0,3}",
+            repository in "[a-z0-9]{1,2}(/[a-z0-9]{1,2}){0,2}",
+            pattern in r"([a-zA-Z0-9.,/_-]|\*\*?|\?|\[[!^]?[a-z\]-][a-z]?\]|\[\[:alpha:\]\]|\{[a-z*]{1,2},[a-z]\}|\\[a-z*,]){0,5}",
+        ) {
+            for (names, name) in [(Names::Tags, tag), (Names::Repositories, repository)] {
+                if flotilla_raft::rules::glob(&pattern).is_ok_and(|glob| glob.is_match(&name)) {
+                    prop_assert_eq!(check(names, &pattern), Ok(()), "{} matches {}", pattern, name);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Requests of container runtimes that use this registry as a mirror of another one. Their path has the repository there,
+//! and `ns` names that registry.
+//!
+//! A runtime also sends `ns` if it reaches this registry under another name than images have, as `flotilla node-setup`
+//! configures it. So the names of this registry must be told from those of others. If in doubt, the image is another
+//! registry's: a local repository with the same path may belong to anybody.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use flotilla_raft::{Consensus, RepositoryName};
+use flotilla_storage::StorageError;
+use parking_lot::Mutex;
+use reqwest::Url;
+
+use super::tls::Identity;
+use crate::config::Config;
+use crate::documents::registry_host::host_of;
+use crate::documents::upstreams::{Named, Upstreams};
+
+/// The most registries that the log mentions. Any client can send another name.
+const REPORTED_MAX: usize = 50;
+
+/// Finds the repository that a request with `ns` is for.
+pub(super) struct Mirror {
+    upstreams: Upstreams,
+    consensus: Consensus,
+    /// The names in `tls.names`.
+    names: Vec<String>,
+    identity: Option<Arc<Identity>>,
+    reported: Mutex<BTreeSet<String>>,
+}
+
+impl Mirror {
+    pub(super) fn new(consensus: Consensus, config: &Config, identity: Option<Arc<Identity>>) -> Self {
+        let names = config.tls.names.iter().map(|name| name.to_lowercase()).collect();
+        Self { upstreams: Upstreams::default(), consensus, names, identity, reported: Mutex::default() }
+    }
+
+    /// The repository here; `None` if the image belongs to another registry, and no upstream covers it. `url` is the one
+    /// that the client used.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(super) fn find(
+        &self,
+        namespace: &str,
+        repository: &RepositoryName,
+        url: Option<String>,
+    ) -> Result<Option<RepositoryName>, StorageError> {
+        let found = match self.upstreams.named(self.consensus.registry(), namespace, repository)? {
+            Named::Here(local) => Some(local),
+            Named::Elsewhere => None,
+            Named::Unknown { registry, has_names } => {
+                let is_own = self.is_own(&registry, has_names, url);
+                if !is_own {
+                    self.report(registry);
+                }
+                is_own.then(|| repository.clone())
+            }
+        };
+        Ok(found)
+    }
+
+    /// Whether this is a name of this registry, although the settings do not list it.
+    fn is_own(&self, registry: &str, has_names: bool, url: Option<String>) -> bool {
+        let host = host_of(registry);
+        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        if host == "localhost" || address.is_ok_and(|address| address.is_loopback()) {
+            return true;
+        }
+        let members = self.consensus.members();
+        let urls = members.iter().map(|member| member.record.url.clone()).chain(url);
+        let is_used = |url: String| Url::parse(&url).is_ok_and(|url| url.host_str() == Some(host));
+        if self.names.iter().any(|name| name == host) || urls.into_iter().any(is_used) {
+            return true;
+        }
+        // Nobody has told the cluster its names yet. Public registries have no port.
+        let is_certified = || self.identity.as_ref().is_some_and(|identity| identity.is_valid_for(host));
+        !has_names && (host != registry || is_certified())
+    }
+
+    fn report(&self, registry: String) {
+        let mut reported = self.reported.lock();
+        if reported.len() < REPORTED_MAX && !reported.contains(&registry) {
+            tracing::warn!(
+                registry,
+                "a machine uses this cluster as a mirror of a registry that is not in `upstreams`, so it is told to ask that \
+                 registry itself. If this is a name of the cluster, add it to `registry_names` in the settings"
+            );
+            reported.insert(registry);
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Reads certificates and private keys in PEM format, from files and from documents.
+//!
+//! Files lose their line ends or get a byte order mark on their way through shells, editors and Secrets. What is still
+//! complete is read. **No error repeats any part of a text**, because it may be a private key: two texts with the same
+//! defect get the same error.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use base64::Engine as _;
+use base64::alphabet::STANDARD;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
+
+use crate::peers::SECRET_LINE;
+
+/// The largest file, in bytes. All authorities that browsers trust take a quarter of a megabyte.
+const FILE_MAX: u64 = 4 << 20;
+
+const BEGIN: &str = "-----BEGIN ";
+const DASHES: &str = "-----";
+
+const CERTIFICATE: &str = "CERTIFICATE";
+const ENCRYPTED: &str = "ENCRYPTED";
+
+/// How many characters of base64 a line has.
+const LINE: usize = 64;
+
+/// As other programs write it: with or without `=` at the end.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
+);
+
+/// Why a text is not what was expected. Says nothing about its content except which kinds of blocks it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidPem {
+    #[error(
+        "this is not PEM, but a binary format such as DER or PKCS#12: convert it with `openssl x509`, `openssl pkey` or \
+         `openssl pkcs12 -nodes`"
+    )]
+    Binary,
+    #[error("a block that begins with -----BEGIN has no matching -----END line: copy the whole text again")]
+    Incomplete,
+    #[error("the text between -----BEGIN and -----END is damaged: copy it again")]
+    Damaged,
+    #[error("there is no certificate, which begins with -----BEGIN CERTIFICATE-----")]
+    NoCertificate,
+    #[error("this is a private key, but a certificate is needed")]
+    KeyInstead,
+    #[error("this is a request for a certificate: use the certificate that the authority sent back")]
+    RequestInstead,
+    #[error("there is no private key, which begins with -----BEGIN PRIVATE KEY-----")]
+    NoKey,
+    #[error("this is a certificate, but its private key is needed")]
+    CertificateInstead,
+    #[error("the private key is encrypted: `openssl pkey -in OLD -out NEW` writes it without a password")]
+    Encrypted,
+}
+
+/// What is between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
+struct Block {
+    label: String,
+    body: String,
+}
+
+impl Block {
+    fn is_key(&self) -> bool {
+        self.label.ends_with("PRIVATE KEY")
+    }
+
+    fn decoded(&self) -> Result<Vec<u8>, InvalidPem> {
+        let body: String = self.body.split_whitespace().collect();
+        BASE64.decode(body).ok().filter(|bytes| !bytes.is_empty()).ok_or(InvalidPem::Damaged)
+    }
+}
+
+/// The blocks of a text, and the lines outside of them.
+pub(crate) struct Pem {
+    blocks: Vec<Block>,
+    /// The lines that are not empty, without spaces around them, and their numbers. The first line is 1.
+    pub(crate) others: Vec<(usize, String)>,
+}
+
+impl Pem {
+    /// Finds all blocks of a text.
+    ///
+    /// # Errors
+    /// It is not a text, or a block has no end.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, InvalidPem> {
+        let text = text(bytes);
+        let (mut blocks, mut others, mut line, mut rest) = (Vec::new(), Vec::new(), 1, text.as_str());
+        while let Some((before, after)) = rest.split_once(BEGIN) {
+            add_lines(&mut others, line, before);
+            let (label, after) = after.split_once(DASHES).ok_or(InvalidPem::Incomplete)?;
+            let (body, after) = after.split_once(&format!("-----END {label}-----")).ok_or(InvalidPem::Incomplete)?;
+            // Otherwise, a block without an end would swallow the next one.
+            if body.contains(BEGIN) {
+                return Err(InvalidPem::Incomplete);
+            }
+            blocks.push(Block { label: label.to_owned(), body: body.to_owned() });
+            line += rest[..rest.len() - after.len()].matches('\n').count();
+            rest = after;
+        }
+        add_lines(&mut others, line, rest);
+        // The first byte of DER.
+        match blocks.is_empty() && bytes.starts_with(b"\x30") && bytes.contains(&0) {
+            true => Err(InvalidPem::Binary),
+            false => Ok(Self { blocks, others }),
+        }
+    }
+
+    /// All certificates, in their order.
+    ///
+    /// # Errors
+    /// There is none, or one is damaged.
+    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, InvalidPem> {
+        let found = self.blocks.iter().filter(|block| block.label == CERTIFICATE);
+        let found: Vec<_> = found.map(|block| block.decoded().map(Into::into)).collect::<Result<_, _>>()?;
+        match found.is_empty() {
+            false => Ok(found),
+            true if self.has_key() => Err(InvalidPem::KeyInstead),
+            true if self.blocks.iter().any(|block| block.label.ends_with("CERTIFICATE REQUEST")) => {
+                Err(InvalidPem::RequestInstead)
+            }
+            true => Err(InvalidPem::NoCertificate),
+        }
+    }
+
+    /// Whether there is a private key, in any form.
+    pub(crate) fn has_key(&self) -> bool {
+        self.blocks.iter().any(Block::is_key)
+    }
+
+    /// The first private key.
+    ///
+    /// # Errors
+    /// There is none, or it is damaged or encrypted.
+    pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, InvalidPem> {
+        let Some(block) = self.blocks.iter().find(|block| block.is_key()) else {
+            let is_certificate = self.blocks.iter().any(|block| block.label == CERTIFICATE);
+            return Err(if is_certificate { InvalidPem::CertificateInstead } else { InvalidPem::NoKey });
+        };
+        // Older programs write this below the first line.
+        if block.label.starts_with(ENCRYPTED) || block.body.contains(ENCRYPTED) {
+            return Err(InvalidPem::Encrypted);
+        }
+        let key = block.decoded()?;
+        Ok(match block.label.as_str() {
+            "RSA PRIVATE KEY" => PrivatePkcs1KeyDer::from(key).into(),
+            "EC PRIVATE KEY" => PrivateSec1KeyDer::from(key).into(),
+            _ => PrivatePkcs8KeyDer::from(key).into(),
+        })
+    }
+}
+
+fn add_lines(lines: &mut Vec<(usize, String)>, first: usize, text: &str) {
+    let found = (first..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty());
+    lines.extend(found.map(|(number, line)| (number, line.to_owned())));
+}
+
+/// Decodes UTF-8 and, if it begins with a byte order mark, UTF-16. Line ends that were written as `\n` become line ends.
+fn text(bytes: &[u8]) -> String {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<_> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+        String::from_utf16_lossy(&units)
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        // Names beside the blocks may have another encoding.
+        bytes => String::from_utf8_lossy(bytes).into_owned(),
+    };
+    text.trim_start_matches('\u{feff}').replace("\\r", "").replace("\\n", "\n")
+}
+
+/// Reads a file. Blocks.
+///
+/// # Errors
+/// It cannot be read, is too large, or is not PEM.
+pub(crate) fn read(file: &Path) -> anyhow::Result<Pem> {
+    let mut bytes = Vec::new();
+    let read = File::open(file).and_then(|opened| opened.take(FILE_MAX + 1).read_to_end(&mut bytes));
+    read.with_context(|| format!("cannot read {}", file.display()))?;
+    ensure!(bytes.len() as u64 <= FILE_MAX, "{} is larger than {} MiB", file.display(), FILE_MAX >> 20);
+    Pem::parse(&bytes).with_context(|| file.display().to_string())
+}
+
+/// An error of a library that read PEM text. Theirs may quote it, so ours takes its place.
+pub(crate) fn without_content(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    let error = error.into();
+    match error.chain().any(|cause| cause.is::<rustls::pki_types::pem::Error>()) {
+        true => InvalidPem::Damaged.into(),
+        false => error,
+    }
+}
+
+/// Whether a text contains a private key or the cluster secret. Somebody may give that instead of the path of its file, and
+/// messages repeat paths.
+pub(crate) fn is_secret(text: &str) -> bool {
+    text.contains(BEGIN) || text.contains(SECRET_LINE)
+}
+
+/// Reads the certificates in a file. Blocks.
+///
+/// # Errors
+/// There is none, or one is damaged.
+pub(crate) fn certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    read(file)?.certificates().with_context(|| file.display().to_string())
+}
+
+/// Writes certificates in PEM format, and nothing else that was in their file.
+pub(crate) fn write(certificates: &[CertificateDer<'_>]) -> String {
+    let mut text = String::new();
+    for certificate in certificates {
+        text.push_str("-----BEGIN CERTIFICATE-----\n");
+        let encoded = BASE64.encode(certificate);
+        for line in encoded.as_bytes().chunks(LINE) {
+            text.extend(line.iter().map(|byte| char::from(*byte)));
+            text.push('\n');
+        }
+        text.push_str("-----END CERTIFICATE-----\n");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::KeyPair;
+
+    use super::*;
+
+    fn certificate() -> (String, String) {
+        let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).expect("made");
+        (made.cert.pem(), made.signing_key.serialize_pem())
+    }
+
+    fn pem(text: &str) -> Pem {
+        Pem::parse(text.as_bytes()).expect("read")
+    }
+
+    #[test]
+    fn what_is_complete_is_read_in_every_form() {
+        let ((one, key), (other, _)) = (certificate(), certificate());
+        let both = format!("{one}{other}{key}");
+        let wanted = pem(&both);
+        let utf16 = |unit: fn(u16) -> [u8; 2]| "\u{feff}".encode_utf16().chain(both.encode_utf16()).flat_map(unit);
+        let forms = [
+            both.replace('\n', "\r\n").into_bytes(),
+            both.replace('\n', "\\n").into_bytes(),
+            both.replace('\n', "\\r\\n").into_bytes(),
+            both.replace('\n', " ").into_bytes(),
+            both.replace('\n', "").into_bytes(),
+            both.replace('\n', "\n  ").into_bytes(),
+            both.replace("-----\n-----", "----------").into_bytes(),
+            format!("\u{feff}{both}").into_bytes(),
+            [b"friendlyName: B\xe4r\n".as_slice(), both.as_bytes()].concat(),
+            utf16(u16::to_le_bytes).collect(),
+            utf16(u16::to_be_bytes).collect(),
+        ];
+        for (number, form) in forms.iter().enumerate() {
+            let found = Pem::parse(form).expect("read");
+            assert_eq!(found.certificates(), wanted.certificates(), "form {number}");
+            assert_eq!(found.private_key(), wanted.private_key(), "form {number}");
+        }
+        assert_eq!(wanted.certificates().map(|found| found.len()), Ok(2));
+        assert_eq!(write(&wanted.certificates().expect("two")), format!("{one}{other}"));
+        let found = wanted.private_key().expect("a key");
+        assert!(KeyPair::try_from(&found).is_ok());
+    }
+
+    #[test]
+    fn other_lines_keep_their_numbers() {
+        let (certificate, _) = certificate();
+        let after = certificate.lines().count() + 2;
+        let found = pem(&format!("first\n{certificate}\n second \n{}third", certificate.trim_end()));
+        let last = after + 1 + certificate.lines().count();
+        let others: Vec<_> = found.others.iter().map(|(number, line)| (*number, line.as_str())).collect();
+        assert_eq!(others, [(1, "first"), (after + 1, "second"), (last, "third")]);
+    }
+
+    #[test]
+    fn the_error_gives_the_cause() {
+        let (certificate, key) = certificate();
+        let request = "-----BEGIN CERTIFICATE REQUEST-----\nMIIB\n-----END CERTIFICATE REQUEST-----";
+        for (text, expected) in [
+            (key.as_str(), InvalidPem::KeyInstead),
+            (request, InvalidPem::RequestInstead),
+            ("", InvalidPem::NoCertificate),
+            ("-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----", InvalidPem::Damaged),
+        ] {
+            assert_eq!(pem(text).certificates(), Err(expected));
+        }
+        let older = key.replacen("-----\n", "-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1);
+        for (text, expected) in [
+            (certificate.as_str(), InvalidPem::CertificateInstead),
+            ("", InvalidPem::NoKey),
+            (older.as_str(), InvalidPem::Encrypted),
+            (&key.replace("PRIVATE", "ENCRYPTED PRIVATE"), InvalidPem::Encrypted),
+            (&key.replacen("M", "*", 1), InvalidPem::Damaged),
+        ] {
+            assert_eq!(pem(text).private_key(), Err(expected));
+        }
+        let der = pem(&key).private_key().expect("a key");
+        assert!(matches!(Pem::parse(der.secret_der()), Err(InvalidPem::Binary)));
+        for end in [key.len() / 2, key.trim_end().len() - 1, 20] {
+            assert!(matches!(Pem::parse(&key.as_bytes()[..end]), Err(InvalidPem::Incomplete)), "cut off at {end}");
+        }
+        let swallowed = certificate.replace("-----END CERTIFICATE-----\n", "") + certificate.as_str();
+        assert!(matches!(Pem::parse(swallowed.as_bytes()), Err(InvalidPem::Incomplete)));
+    }
+}
