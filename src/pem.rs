@@ -14,7 +14,8 @@ use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
 
-use crate::peers::SECRET_LINE;
+/// The beginning of a line of the cluster secret, for people and for programs that search for leaked secrets.
+pub(crate) const SECRET_LINE: &str = "flotilla-secret:";
 
 /// The largest file, in bytes. All authorities that browsers trust take a quarter of a megabyte.
 const FILE_MAX: u64 = 4 << 20;

@@ -199,7 +199,13 @@ impl Session {
     }
 
     /// Pushes blobs, then the manifest under `tag`.
-    pub(crate) async fn push_image(&self, repository: &str, tag: &str, image: &Image, style: UploadStyle) -> Result<()> {
+    pub(crate) async fn push_image(
+        &self,
+        repository: &str,
+        tag: &str,
+        image: &Image,
+        style: UploadStyle,
+    ) -> Result<()> {
         for blob in &image.blobs {
             self.push_blob(repository, blob, style).await.with_context(|| format!("pushing blob {}", blob.digest))?;
         }

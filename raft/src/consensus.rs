@@ -1,12 +1,12 @@
 //! The interface for `src/`: propose, read, change the membership.
 
-mod confirmed;
 mod contradiction;
 mod errors;
 mod forwarding;
 mod handover;
 mod liveness;
 mod membership;
+mod older_disk;
 mod options;
 mod read_gate;
 mod reads;
@@ -31,7 +31,6 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, broadcast};
 
-pub(crate) use self::confirmed::Confirmed;
 pub use self::removal::{Removal, RemoveError};
 pub use self::replacement::replaced_by;
 pub use crate::network::BlobCounts;
@@ -45,7 +44,7 @@ use self::liveness::{Liveness, now_ms};
 use self::read_gate::ReadGate;
 use self::receiving::Receiving;
 use crate::member::{Member, NodeId, NodeRecord};
-use crate::network::{CallError, Dialer, Identity, Network, PeerClient, Pong};
+use crate::network::{CallError, Confirmed, Dialer, Identity, Network, PeerClient, Pong};
 use crate::promises::Promises;
 use crate::raft_log::RaftLog;
 use crate::registry::Registry;
@@ -177,7 +176,7 @@ impl Consensus {
             });
             let (own, others, last) = known.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
             let recognised = recognition::check(&options, &client, cluster, own.as_ref());
-            let (recognised, complete) = join(recognised, confirmed::check(&client, own_id, &others, last)).await;
+            let (recognised, complete) = join(recognised, older_disk::check(&client, own_id, &others, last)).await;
             recognised.and(complete).map_err(StartError::NotRecognised)?;
         }
         raft.runtime_config().elect(true);

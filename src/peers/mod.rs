@@ -33,7 +33,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, DnsName};
 use socket2::{SockRef, Socket};
 
-pub(crate) use secret::{Purpose, SECRET_LINE, Secret, decode, encode, generate};
+pub(crate) use secret::{Purpose, Secret, decode, encode, generate};
 use tls::Keys;
 
 use crate::config::Config;

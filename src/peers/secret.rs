@@ -22,10 +22,7 @@ use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use crate::pem::{self, Pem};
-
-/// The beginning of a secret line, for people and for programs that search for leaked secrets.
-pub(crate) const SECRET_LINE: &str = "flotilla-secret:";
+use crate::pem::{self, Pem, SECRET_LINE};
 
 /// The most secret lines in a file. A rotation needs two.
 const LINES_MAX: usize = 8;

@@ -20,8 +20,14 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     let client = cluster.client();
     let _warm = rate(&client).await?;
     for (what, globs) in [
-        ("each of a repository of its own, which is not pushed to", (0..count).map(|n| format!("other/r{n}")).collect()),
-        ("one of them of all that is pushed", (0..count).map(|n| if n == 0 { "**".into() } else { format!("other/r{n}") }).collect::<Vec<_>>()),
+        (
+            "each of a repository of its own, which is not pushed to",
+            (0..count).map(|n| format!("other/r{n}")).collect(),
+        ),
+        (
+            "one of them of all that is pushed",
+            (0..count).map(|n| if n == 0 { "**".into() } else { format!("other/r{n}") }).collect::<Vec<_>>(),
+        ),
     ] {
         let (mut with, mut without) = (Vec::new(), Vec::new());
         let mut seen = 0;

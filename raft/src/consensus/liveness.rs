@@ -14,9 +14,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Confirmed, recognition};
+use super::recognition;
 use crate::member::{Member, NodeId};
-use crate::network::{Call, CallError, PeerClient, Pong};
+use crate::network::{Call, CallError, Confirmed, PeerClient, Pong};
 use crate::state_store::Progress;
 
 /// The interval between pings to the same member.

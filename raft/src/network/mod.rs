@@ -2,6 +2,7 @@
 //! protocol ([`PROTOCOL`]). A request with another version is refused with an error that names both, and never misread.
 
 pub mod client;
+mod confirmed;
 mod snapshot_copy;
 mod transport;
 
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use client::{CallError, Dialer, PeerClient, peer_url};
+pub(crate) use confirmed::Confirmed;
 pub(crate) use snapshot_copy::{COPY_SILENCE_MAX, CopyReply};
 pub(crate) use transport::Network;
 

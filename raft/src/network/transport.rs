@@ -12,8 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::snapshot_copy::Sender;
-use super::{Call, CallError, PeerClient};
-use crate::consensus::Confirmed;
+use super::{Call, CallError, Confirmed, PeerClient};
 use crate::member::{NodeId, NodeRecord};
 use crate::state_store::snapshot::{Copy, Snapshot};
 use crate::types::{TypeConfig, Vote};

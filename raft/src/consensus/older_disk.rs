@@ -9,13 +9,10 @@
 //! They only remember it in memory. Otherwise, a cluster whose volumes were all restored from copies of slightly
 //! different ages could not start again.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use parking_lot::Mutex;
 
 use crate::consensus::Consensus;
 use crate::member::NodeId;
@@ -26,57 +23,6 @@ const REPORTED_EACH: Duration = Duration::from_secs(1);
 
 /// How long a member may take to answer. If all nodes start together, none answers, and each waits this long.
 const LIMIT: Duration = Duration::from_millis(500);
-
-/// What this node remembers about the logs of the other members. Cheap to clone.
-#[derive(Clone, Default)]
-pub(crate) struct Confirmed(Arc<Mutex<BTreeMap<NodeId, Known>>>);
-
-#[derive(Clone, Copy, Default)]
-struct Known {
-    /// The highest index that was committed and that the node had on its disk.
-    index: u64,
-    /// The node no longer has the log up to there.
-    is_lost: bool,
-}
-
-impl Confirmed {
-    /// The highest committed index that the node had on its disk, as far as this process knows.
-    pub(crate) fn index(&self, id: NodeId) -> u64 {
-        self.0.lock().get(&id).map_or(0, |known| known.index)
-    }
-
-    /// Whether the node lacks a part of the log that it had confirmed.
-    pub(crate) fn is_lost(&self, id: NodeId) -> bool {
-        self.0.lock().get(&id).is_some_and(|known| known.is_lost)
-    }
-
-    /// The node has the log up to this index, which is committed.
-    pub(crate) fn advance(&self, id: NodeId, index: u64) {
-        let mut nodes = self.0.lock();
-        let known = nodes.entry(id).or_default();
-        known.index = known.index.max(index);
-    }
-
-    /// Sets whether the node lacks a part of the log that it had confirmed.
-    pub(crate) fn set_lost(&self, id: NodeId, is_lost: bool) {
-        let mut nodes = self.0.lock();
-        let known = nodes.entry(id).or_default();
-        if is_lost && !known.is_lost {
-            tracing::error!(
-                node_id = format!("{id:012x}"),
-                log_index = known.index,
-                "a node lacks log entries that it had confirmed, because its disk is an older copy. It does not count \
-                 until it is rebuilt: flotilla node rebuild"
-            );
-        }
-        known.is_lost = is_lost;
-    }
-
-    /// Forgets everything about nodes that are not members.
-    fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.0.lock().retain(|id, _| is_member(*id));
-    }
-}
 
 /// Reports to the other members, and returns how far this node had confirmed the log, as far as they remember.
 async fn report(client: &PeerClient, others: &[(NodeId, String)], report: LogReport) -> u64 {
@@ -175,26 +121,5 @@ impl Consensus {
                 return;
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_reports_less_after_a_restart_is_still_known_to_have_confirmed_more() {
-        let confirmed = Confirmed::default();
-        confirmed.advance(1, 70);
-        confirmed.advance(1, 0);
-        assert_eq!((confirmed.index(1), confirmed.index(2)), (70, 0));
-        confirmed.set_lost(1, true);
-        assert!(confirmed.is_lost(1) && !confirmed.is_lost(2));
-        // Its newer disk is back.
-        confirmed.set_lost(1, false);
-        assert!(!confirmed.is_lost(1));
-        // It was rebuilt, and has another id.
-        confirmed.retain(|id| id != 1);
-        assert_eq!(confirmed.index(1), 0);
     }
 }
