@@ -308,7 +308,7 @@ fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
         let first = parts.next().context("an index")?.to_owned();
         let old: Vec<_> = parts.map(|rest| format!("\"flotilla.pushed\":\"1999{}", &rest[4..])).collect();
         ensure!(old.len() == 5, "{index}");
-        std::fs::write(archive.join("index.json"), first + &old.concat())?;
+        std::fs::write(archive.join("index.json"), first + old.concat().as_str())?;
         client.delete("/api/v1/repositories/app").await?.expect(&[200])?;
         let (done, said) = import(cluster, &[name]).await?;
         ensure!(done && said.contains("changed 5 tags"), "{said}");

@@ -144,7 +144,9 @@ fn patterns_that_protect_nothing_are_refused_with_a_correction() -> Result<()> {
             |rule: &str| {
                 format!("kind: settings\nregistry_names: [reg.example]\nimmutable_tags: [{{name: a, {rule}}}]\n")
             },
-            |image: &str| policy("evil", "enforce") + &format!("rules: [{{images: ['{image}'], verb: deny}}]\n"),
+            |image: &str| {
+                policy("evil", "enforce") + format!("rules: [{{images: ['{image}'], verb: deny}}]\n").as_str()
+            },
         );
         for (document, correction) in [
             ("kind: retention\nrules: [{repositories: '**', keep_tags: ['v*, latest']}]\n".into(), "{v*,latest}"),
