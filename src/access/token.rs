@@ -203,7 +203,7 @@ mod tests {
     use crate::peers::generate;
 
     fn secret() -> Secret {
-        Secret::parse(&generate(&[]).expect("made")).expect("valid")
+        Secret::parse(generate(&[]).expect("made")).expect("valid")
     }
 
     fn claims(who: &str) -> Claims {

@@ -259,8 +259,8 @@ pub(super) mod tests {
     #[test]
     fn a_line_may_be_appended_and_the_order_counts() {
         let (one, other) = (generate(&[]).expect("made"), generate(&[]).expect("made"));
-        let both = Secret::parse(&joined(&[&one, &other])).expect("valid");
-        let turned = Secret::parse(&joined(&[&other, &one])).expect("valid");
+        let both = Secret::parse(joined(&[&one, &other])).expect("valid");
+        let turned = Secret::parse(joined(&[&other, &one])).expect("valid");
         let other = Secret::parse(&other).expect("valid");
         assert!(both.accepts(&other.peers[0].cert[0]));
         assert_ne!(both.fingerprint(), turned.fingerprint());
@@ -299,7 +299,7 @@ pub(super) mod tests {
 
     #[test]
     fn certificates_are_only_valid_for_what_the_authority_permits() {
-        let secret = Secret::parse(&generate(&["registry.example".into()]).expect("made")).expect("valid");
+        let secret = Secret::parse(generate(&["registry.example".into()]).expect("made")).expect("valid");
         let names = ["a.registry.example", "localhost", "f.f.svc", "10.0.0.1", "other.example", "xregistry.example"];
         let issued = secret.issue(&names.map(str::to_owned)).expect("issued");
         let (_, certificate) = X509Certificate::from_der(&issued.cert[0]).expect("a certificate");

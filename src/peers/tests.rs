@@ -10,7 +10,7 @@ use super::secret::tests::joined;
 use super::*;
 
 fn keys(files: &[&str]) -> Arc<Keys> {
-    Keys::new(Secret::parse(&joined(files)).expect("valid"))
+    Keys::new(Secret::parse(joined(files)).expect("valid"))
 }
 
 /// Connects two nodes, and sends a byte each way.
