@@ -1,67 +1,67 @@
-//! Damage in a node's own data, which sled only notices when a page is read.
+//! Damage in a node's own state.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use chaos_tests::client::Way;
-use chaos_tests::wait::until_ok;
+use chaos_tests::cluster::{Cluster, Node, Options};
+use chaos_tests::image::{random_bytes, sha256};
+use chaos_tests::wait::{until, until_ok};
 use flotilla_storage::{Keyspace, MetadataStore};
 
-use crate::fixture::{SOON, flotilla, on_own_cluster};
+use crate::fixture::{SOON, flotilla, on_cluster_with, on_own_cluster};
 
-/// How much is added to the state: twice as much as sled keeps in memory.
-const FILLED_ROWS: u32 = 16_000;
+/// Pushes a blob that is small enough to be stored in the state.
+async fn push(cluster: &Cluster) -> Result<(Bytes, String)> {
+    let content = random_bytes(&mut rand::rng(), 10_000);
+    cluster.client().push_blob("app", &content, Way::Put).await?;
+    let digest = sha256(&content);
+    for node in cluster.nodes() {
+        cluster.client_of(node).pull_blob("app", &digest).await?;
+    }
+    Ok((content, digest))
+}
+
+/// The node stops by itself with the path and the command, and `fsck` agrees.
+async fn stops(node: &Node) -> Result<()> {
+    until(SOON, "the node stops", async || (!node.alive()).then_some(())).await?;
+    let (log, dir) = (node.log_tail(), node.data_dir.to_str().context("a path")?);
+    ensure!(log.contains(&format!("`flotilla node rebuild --data-dir {dir}")), "{log}");
+    let (intact, said) = flotilla(&["fsck", "--data-dir", dir]).await?;
+    ensure!(!intact && said.contains("flotilla node rebuild"), "{said}");
+    Ok(())
+}
 
 #[test]
-fn a_node_that_reads_damaged_state_stops_until_it_is_rebuilt() -> Result<()> {
-    on_own_cluster(async |cluster| {
-        // Small enough to be stored in the state.
-        let content = chaos_tests::image::random_bytes(&mut rand::rng(), 10_000);
-        let digest = chaos_tests::image::sha256(&content);
-        cluster.client().push_blob("app", &content, Way::Put).await?;
-        let nodes: Vec<_> = cluster.nodes().iter().collect();
-        cluster.settled(&nodes, SOON).await?;
-        for node in &nodes {
-            node.stop().await?;
-            let dir = node.data_dir.clone();
-            tokio::task::spawn_blocking(move || fill(&dir)).await??;
-        }
-        nodes.iter().try_for_each(|node| node.restart())?;
-        cluster.wait_ready(SOON).await?;
-
-        let node = cluster.node(1);
-        damage(&node.data_dir, &content[1000..1032])?;
-        let started = node.log().matches(" ready ").count();
-        let client = cluster.client_of(node);
-        let answer = client.get(&format!("/v2/app/blobs/{digest}")).await;
-        ensure!(answer.is_ok_and(|reply| reply.status >= 500), "a damaged blob was served, or was not read");
-        let stopped = async |times: usize| {
-            until_ok(SOON, "the node stops", async || {
-                ensure!(!node.alive(), "it runs");
-                Ok(())
-            })
-            .await?;
-            let log = node.log();
-            let reasons: Vec<_> =
-                log.lines().filter(|line| line.contains("node stopped: cannot use the data")).collect();
-            ensure!(reasons.len() == times, "{reasons:?}\n{}", node.log_tail());
-            let state = node.data_dir.join("state-");
-            let is_clear = |line: &&str| {
-                line.contains("`flotilla node rebuild --data-dir") && line.contains(&*state.to_string_lossy())
-            };
-            ensure!(reasons.iter().all(is_clear), "{reasons:?}");
-            Ok(())
-        };
-        stopped(1).await?;
+fn a_running_node_stops_when_it_reads_a_damaged_row() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let ((content, digest), node) = (push(cluster).await?, cluster.node(0));
+        node.stop().await?;
+        damage_row(&node.data_dir, &content[1000..1032])?;
         node.restart()?;
-        stopped(2).await?;
-        ensure!(node.log().matches(" ready ").count() == started, "it served requests: {}", node.log_tail());
+        cluster.wait_ready(SOON).await?;
+        let answer = cluster.client().get(&format!("/v2/app/blobs/{digest}")).await;
+        ensure!(!answer.is_ok_and(|reply| reply.status < 500), "a damaged blob was served, or called missing");
+        stops(node).await
+    })
+}
 
-        let dir = node.data_dir.to_str().context("a path")?;
-        let (intact, said) = flotilla(&["fsck", "--data-dir", dir]).await?;
-        ensure!(!intact && said.contains("flotilla node rebuild"), "{said}");
+#[test]
+fn a_node_with_a_damaged_file_does_not_start_until_it_is_rebuilt() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let ((content, digest), node) = (push(cluster).await?, cluster.node(1));
+        node.stop().await?;
+        // sled drops damaged writes that it has not read back yet, and the log would repeat them.
+        drop(MetadataStore::open(&node.data_dir)?);
+        damage(&node.data_dir, &content[1000..1032])?;
+        node.restart()?;
+        stops(node).await?;
+        ensure!(node.log().matches(" ready ").count() == 1, "it served requests: {}", node.log_tail());
+
+        let (client, dir) = (cluster.client_of(node), node.data_dir.to_str().context("a path")?);
         let other = &cluster.node(0).url;
         let (done, said) = flotilla(&["node", "rebuild", "--data-dir", dir, "--url", other, "--yes"]).await?;
         ensure!(done, "{said}");
@@ -79,15 +79,17 @@ fn a_node_that_reads_damaged_state_stops_until_it_is_rebuilt() -> Result<()> {
     })
 }
 
-/// Adds rows that nothing reads, behind those of the blob, so that its pages are no longer in memory after a start.
-fn fill(dir: &Path) -> Result<()> {
+/// Flips a bit in the row with these bytes, so that the node only notices it when a client needs the row. Damage in the
+/// file of a running node would not be read while sled has the page in memory.
+fn damage_row(dir: &Path, bytes: &[u8]) -> Result<()> {
     let state = MetadataStore::open(dir)?;
-    let key = |number: u32| [&[Keyspace::Part.prefix()], &b"z"[..], &number.to_be_bytes()].concat();
-    for first in (0..FILLED_ROWS).step_by(100) {
-        state.write(&(first..first + 100).map(|number| (key(number), Some(vec![7; 4000]))).collect())?;
-    }
-    // Without its checksum, the node reads all rows again.
-    state.write(&vec![([&[Keyspace::Meta.prefix()], &b"checksum"[..]].concat(), None)])?;
+    let mut rows = state.scan(&[Keyspace::Part.prefix()], None, 100)?.into_iter();
+    let found =
+        rows.find_map(|(key, value)| Some((value.windows(bytes.len()).position(|some| some == bytes)?, key, value)));
+    let (at, key, mut value) = found.context("no row has these bytes")?;
+    value[at] ^= 1;
+    let checksum = [&[Keyspace::Meta.prefix()], &b"checksum"[..]].concat();
+    state.write(&vec![(key, Some(value)), (checksum, None)])?;
     Ok(state.flush()?)
 }
 

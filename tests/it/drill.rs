@@ -78,9 +78,9 @@ rules:
         root.apply(rules).await?;
         let url = &cluster.node(0).url;
         let user = async |name: &str| anyhow::Ok(format!("{name}:{}", add(cluster, &["user", "add", name]).await?));
-        let leader = cluster.status(cluster.node(0)).await?.leader.context("a leader")?.name;
+        let leader = root.get("/api/v1/cluster").await?.json()["leader"]["name"].take();
         let leader =
-            cluster.nodes().iter().find(|node| node.name == leader).and_then(Node::pid).context("its process")?;
+            cluster.nodes().iter().find(|node| leader == node.name).and_then(Node::pid).context("its process")?;
         let hang = format!("kill -STOP {leader}; sleep 3; kill -CONT {leader}");
         let (tester, secret) = (user("tester").await?, cluster.secret_file());
         let secret = secret.to_str().context("a path")?;

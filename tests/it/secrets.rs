@@ -105,7 +105,10 @@ fn new_secret() -> Result<String> {
 
 /// What the program says about a problem. Other lines have times and ports.
 fn complaints(output: &Output) -> String {
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let said = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
+    if let Some((_, logged)) = said.split_once("node stopped: ") {
+        return logged.to_owned();
+    }
     let own = said.lines().skip_while(|line| !line.starts_with("flotilla: "));
     own.map(|line| format!("{line}\n")).collect()
 }

@@ -88,8 +88,8 @@ fn add_values(schema: &Value, default: &Value, path: &str, lines: &mut BTreeSet<
     let separator = if schema["items"].is_object() { "[]." } else { "." };
     for (name, schema) in inner {
         let (path, default) = (format!("{path}{separator}{name}"), &default[name]);
-        if !default.is_object() && schema["properties"].is_null() {
-            let is_empty = ["null", "\"\"", "[]"].contains(&default.to_string().as_str());
+        if members(default).next().is_none() && schema["properties"].is_null() {
+            let is_empty = ["null", "\"\"", "[]", "{}"].contains(&default.to_string().as_str());
             let shown = if is_empty { String::new() } else { format!(" = {default}") };
             lines.insert(format!("{}{shown}", path.trim_start_matches('.')));
         }
