@@ -96,7 +96,7 @@ image: ## Build a container image with buildah: target/image/*.tar
 	deploy/build-image
 
 release: tools ## Build the files of a release, and start each of them once: target/release-files/
-	cargo build --release --workspace --locked
+	cargo build --release --workspace --bin chaos-tests --locked
 	deploy/release
 
 pictures: tools ## Take the pictures of the README: two web pages and a terminal session

@@ -203,7 +203,11 @@ pub(crate) fn without_content(error: impl Into<anyhow::Error>) -> anyhow::Error 
 /// Whether a text contains a private key or the cluster secret. Somebody may give that instead of the path of its file, and
 /// messages repeat paths.
 pub(crate) fn is_secret(text: &str) -> bool {
-    text.contains(BEGIN) || text.contains(SECRET_LINE)
+    let is_marked = |text: &str| text.contains(BEGIN) || text.contains(SECRET_LINE);
+    // Secrets of Kubernetes hold it in base64. It may follow the name of an option.
+    let mut decoded =
+        text.split('=').filter_map(|part| BASE64.decode(part.split_whitespace().collect::<String>()).ok());
+    is_marked(text) || decoded.any(|bytes| is_marked(&String::from_utf8_lossy(&bytes)))
 }
 
 /// Reads the certificates in a file. Blocks.

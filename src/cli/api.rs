@@ -47,7 +47,7 @@ pub(super) struct Node {
 
     /// Name and password to log in with; default: the cluster secret, if this machine has it
     #[arg(long, env = "FLOTILLA_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
-    #[arg(value_parser = user)]
+    #[arg(value_parser = LoginParser)]
     user: Option<String>,
 
     /// File with the cluster secret, to act as an administrator; default: cluster.secret in the data directory
@@ -79,8 +79,23 @@ struct Learned {
 /// Where `flotilla serve` stores the cluster secret by default.
 pub(super) const SECRET_FILE: &str = "data/cluster.secret";
 
-fn user(text: &str) -> Result<String, &'static str> {
-    text.contains(':').then(|| text.to_owned()).ok_or("expected NAME:PASSWORD")
+/// Checks `NAME:PASSWORD`. Other parsers repeat a value that they refuse, and this one may be a token.
+#[derive(Clone)]
+struct LoginParser;
+
+impl clap::builder::TypedValueParser for LoginParser {
+    type Value = String;
+
+    fn parse_ref(
+        &self,
+        _: &clap::Command,
+        _: Option<&clap::Arg>,
+        value: &std::ffi::OsStr,
+    ) -> Result<String, clap::Error> {
+        let message = "--user or FLOTILLA_USER: expected NAME:PASSWORD\n";
+        let login = value.to_str().filter(|text| text.contains(':')).map(str::to_owned);
+        login.ok_or_else(|| clap::Error::raw(clap::error::ErrorKind::InvalidValue, message))
+    }
 }
 
 fn url(text: &str) -> Result<Url, &'static str> {

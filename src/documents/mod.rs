@@ -117,7 +117,7 @@ impl Document {
                 (format!("policy/{}", policy.name), None)
             }
             Kind::Access => {
-                AccessRules::read(padded, is_new).map_err(|invalid| at("access", &invalid))?;
+                AccessRules::parse(padded).map_err(|invalid| at("access", &invalid))?;
                 ("access".to_owned(), None)
             }
             Kind::Retention => {

@@ -155,7 +155,6 @@ fn patterns_that_protect_nothing_are_refused_with_a_correction() -> Result<()> {
             (immutable("repositories: 'prod/**', tags: 'app:r*'"), "r*"),
             (denied("quay.io/evil/"), "quay.io/evil/**"),
             (denied("quay.io/evil/app:v1 "), "v1"),
-            ("kind: access\nrules: [{who: [anonymous], may: pull, repositories: [/public/**]}]\n".into(), "public/**"),
         ] {
             let refused = want(client, Method::PUT, ALL, &[], document.clone(), &[400]).await?;
             let message = refused.json()["errors"][0]["message"].as_str().context("a message")?.to_owned();

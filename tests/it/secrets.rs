@@ -182,7 +182,8 @@ fn a_document_with_a_key_is_refused_without_repeating_it() -> Result<()> {
 fn a_secret_in_the_place_of_its_path_is_not_repeated() -> Result<()> {
     let place = Place::new()?;
     let file = |place: &Place, key: &str| fs::write(place.file("FILE"), format!("[tls]\nkey = '''{key}'''\n"));
-    for secret in [made()?.signing_key.serialize_pem(), new_secret()?] {
+    let key = made()?.signing_key.serialize_pem();
+    for secret in [STANDARD.encode(&key), key, new_secret()?] {
         file(&place, &secret)?;
         let variable = |name| [(name, secret.as_str())];
         for (arguments, variables) in [
@@ -261,4 +262,12 @@ fn certificates_and_keys_that_lost_their_line_ends_are_read() -> Result<()> {
     let written = fs::read_to_string(place.file("DIR").join("etc/containerd/certs.d/a.example/ca.crt"))?;
     ensure!(written.ends_with(&certificate) && !written.contains("PRIVATE KEY"), "{}", written.len());
     Ok(())
+}
+
+#[test]
+fn a_token_without_a_name_is_not_repeated() -> Result<()> {
+    let token = "Q2hvc2VuQXRSYW5kb21Gb3JUaGlzVGVzdA";
+    let output = Place::new()?.run(&["status", "--url", "http://127.0.0.1:1"], &[("FLOTILLA_USER", token)])?;
+    ensure!(String::from_utf8_lossy(&output.stderr).contains("NAME:PASSWORD"), "{output:?}");
+    hides(&output, token.as_bytes())
 }

@@ -65,7 +65,7 @@ impl Missing {
         if let Some((first, others)) = &noted.left {
             complain(first);
             if *others > 0 {
-                complain(format_args!("{} more were not imported for the same reason", counted(*others, "image")));
+                complain(format_args!("not imported for the same reason: {}", counted(*others, "more image")));
             }
         }
     }

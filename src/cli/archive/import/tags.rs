@@ -118,7 +118,17 @@ impl Import {
             puts.extend(others);
             (repository, in_order(puts))
         });
-        self.put_all(in_order.collect(), &mut changed).await?;
+        let mut is_guessed = false;
+        let in_order = in_order
+            .inspect(|(_, puts)| is_guessed |= puts.len() > 1 && puts.iter().any(|put| put.pushed.is_none()))
+            .collect();
+        if is_guessed {
+            complain(
+                "warning: the source does not say when its tags were pushed, so higher numbers count as newer. If you use \
+                 keep_newest, check `flotilla retention plan`",
+            );
+        }
+        self.put_all(in_order, &mut changed).await?;
         Ok(changed)
     }
 
@@ -283,7 +293,7 @@ fn shares_entry(previous: &TagPut, next: &TagPut) -> bool {
     previous.place() < next.place()
 }
 
-/// Sorts 1.9.0 before 1.10.0.
+/// Sorts 1.9.0 before 1.10.0, and 2.0-rc1 before 2.0.
 fn by_number(tag: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(2 * tag.len());
     for part in tag.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit()) {
@@ -296,6 +306,8 @@ fn by_number(tag: &str) -> Vec<u8> {
             key.extend(part);
         }
     }
+    // After `-`, and before any longer version.
+    key.push(b'.');
     key
 }
 
@@ -330,7 +342,7 @@ mod tests {
     fn tags_without_times_are_put_in_the_order_of_their_numbers() {
         let names = ["v1.10", "latest", "v1.9", "v1.9-rc2", "v1.010", "v2"];
         let tags = names.map(|name| tag(name, None, None)).into_iter().chain([tag("local", Some(9), Some(7))]);
-        assert_eq!(entries(tags.collect()), "latest v1.9 v1.9-rc2 | v1.10 | v1.010 v2");
+        assert_eq!(entries(tags.collect()), "latest v1.9-rc2 | v1.9 | v1.10 | v1.010 v2");
     }
 
     #[test]
