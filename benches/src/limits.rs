@@ -43,7 +43,7 @@ enum Sync {
 
 /// Where the bytes sent come from.
 #[derive(Clone, Copy)]
-enum Source {
+enum SentFrom {
     Memory,
     Sendfile,
     Read(usize),
@@ -64,10 +64,10 @@ const MEASUREMENTS: [(&str, &str, Measurement); 14] = [
     }),
     ("stage blob of 4 KiB: the same, 16 threads", "1/s", |args| stage(args, 16, Sync::FileAndFolder)),
     ("stage blob of 4 KiB without any fsync, 1 thread", "1/s", |args| stage(args, 1, Sync::Nothing)),
-    ("loopback TCP, write from memory (1 MiB, hot)", "MiB/s", |args| loopback(args, Source::Memory)),
-    ("loopback TCP, sendfile from page cache", "MiB/s", |args| loopback(args, Source::Sendfile)),
-    ("loopback TCP, read 64 KiB from page cache + write", "MiB/s", |args| loopback(args, Source::Read(64 << 10))),
-    ("loopback TCP, read 1 MiB from page cache + write", "MiB/s", |args| loopback(args, Source::Read(MIB))),
+    ("loopback TCP, write from memory (1 MiB, hot)", "MiB/s", |args| loopback(args, SentFrom::Memory)),
+    ("loopback TCP, sendfile from page cache", "MiB/s", |args| loopback(args, SentFrom::Sendfile)),
+    ("loopback TCP, read 64 KiB from page cache + write", "MiB/s", |args| loopback(args, SentFrom::Read(64 << 10))),
+    ("loopback TCP, read 1 MiB from page cache + write", "MiB/s", |args| loopback(args, SentFrom::Read(MIB))),
 ];
 
 /// Measures all limits.
@@ -186,7 +186,7 @@ fn stage_one(folder: &Path, thread: usize, index: u64, sync: Sync) -> Result<()>
     Ok(())
 }
 
-fn loopback(args: &LimitsArgs, source: Source) -> Result<f64> {
+fn loopback(args: &LimitsArgs, source: SentFrom) -> Result<f64> {
     let path = args.dir.join("served");
     let mut file = File::create_new(&path)?;
     let buffer = vec![7; MIB];
@@ -219,20 +219,20 @@ fn loopback(args: &LimitsArgs, source: Source) -> Result<f64> {
     rate
 }
 
-fn send(mut sender: TcpStream, mut file: &File, memory: &[u8], total: usize, source: Source) -> Result<()> {
+fn send(mut sender: TcpStream, mut file: &File, memory: &[u8], total: usize, source: SentFrom) -> Result<()> {
     let mut space = match source {
-        Source::Read(size) => vec![0; size],
+        SentFrom::Read(size) => vec![0; size],
         _ => Vec::new(),
     };
     let mut sent = 0;
     while sent < total {
         sent += match source {
-            Source::Sendfile => rustix::fs::sendfile(&sender, file, None, total - sent)?,
-            Source::Memory => {
+            SentFrom::Sendfile => rustix::fs::sendfile(&sender, file, None, total - sent)?,
+            SentFrom::Memory => {
                 sender.write_all(memory)?;
                 memory.len()
             }
-            Source::Read(_) => {
+            SentFrom::Read(_) => {
                 let count = file.read(&mut space)?;
                 sender.write_all(&space[..count])?;
                 count

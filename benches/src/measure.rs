@@ -25,7 +25,7 @@ const ERRORS_TOLERATED: u64 = 1000;
 
 /// How much work, by how many.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Load {
+pub(crate) struct RoundSize {
     /// Clients that work at the same time.
     pub(crate) concurrency: usize,
     /// Operations at most.
@@ -68,7 +68,11 @@ struct Share {
 /// Runs `operation(client, index)` under `load`; it answers the content bytes moved.
 ///
 /// Failures are counted. A [`Mismatch`] ends the round at once and is the answer.
-pub(crate) async fn drive<Operation, Running>(registry: &Registry, load: Load, operation: Operation) -> Result<Tally>
+pub(crate) async fn drive<Operation, Running>(
+    registry: &Registry,
+    load: RoundSize,
+    operation: Operation,
+) -> Result<Tally>
 where
     Operation: Fn(usize, u64) -> Running + Send + Sync + 'static,
     Running: Future<Output = Result<u64>> + Send + 'static,
@@ -114,7 +118,7 @@ where
 
 async fn work<Operation, Running>(
     client: usize,
-    load: Load,
+    load: RoundSize,
     start: Instant,
     next: Arc<AtomicU64>,
     operation: Arc<Operation>,

@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use crate::{
     cli::{PlanArgs, Verify},
     content::Generator,
-    measure::{Load, Tally},
+    measure::{RoundSize, Tally},
     registry::Registry,
 };
 
@@ -94,12 +94,12 @@ impl Plan {
         Generator::new(u64::from_le_bytes(sum[..8].try_into().expect("eight bytes")))
     }
 
-    fn load(&self, concurrency: usize, default_count: u64) -> Load {
-        Load { concurrency, count: self.args.count.unwrap_or(default_count), duration: self.args.duration }
+    fn load(&self, concurrency: usize, default_count: u64) -> RoundSize {
+        RoundSize { concurrency, count: self.args.count.unwrap_or(default_count), duration: self.args.duration }
     }
 
-    fn unlimited(&self, concurrency: usize, count: u64) -> Load {
-        Load { concurrency, count, duration: Duration::MAX }
+    fn unlimited(&self, concurrency: usize, count: u64) -> RoundSize {
+        RoundSize { concurrency, count, duration: Duration::MAX }
     }
 
     fn concurrencies(&self, default: &[usize]) -> Vec<usize> {

@@ -12,6 +12,8 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
 
 use super::api::{self, Node};
+use super::input;
+use super::output::say;
 use crate::access::ADMINS;
 use crate::access::passwords::hashed;
 use crate::access::token::new_robot_token;
@@ -141,7 +143,7 @@ impl UserCommand {
                     groups.extend(admin.then(|| ADMINS.to_owned()));
                     let (password, hash) = new.read()?;
                     put(&node, &User::new(name.clone(), groups, hash), None).await?;
-                    super::say(format_args!("created user {name}"));
+                    say(format_args!("created user {name}"));
                     new.print(&password);
                 }
                 Self::Password(Password { name, new, node }) => {
@@ -150,7 +152,7 @@ impl UserCommand {
                     let mut user = User::parse(&text)?;
                     user.password = hash;
                     put(&node, &user, Some(revision)).await?;
-                    super::say(format_args!("changed the password of {name}"));
+                    say(format_args!("changed the password of {name}"));
                     new.print(&password);
                 }
             }
@@ -163,7 +165,7 @@ impl NewPassword {
     /// A password and its hash.
     fn read(&self) -> anyhow::Result<(String, String)> {
         let password = match self.password_stdin {
-            true => super::read_document("-".as_ref())?.trim_end_matches(['\r', '\n']).to_owned(),
+            true => input::read_document("-".as_ref())?.trim_end_matches(['\r', '\n']).to_owned(),
             false => URL_SAFE_NO_PAD.encode(rand::random::<[u8; 15]>()),
         };
         ensure!(password.len() >= PASSWORD_MIN, "the password must have at least {PASSWORD_MIN} characters");
@@ -173,7 +175,7 @@ impl NewPassword {
 
     fn print(&self, password: &str) {
         if !self.password_stdin {
-            super::say(format_args!("password: {password}"));
+            say(format_args!("password: {password}"));
         }
     }
 }
@@ -185,7 +187,7 @@ impl RobotCommand {
                 Self::Add(AddRobot { name, groups, lifetime, node }) => {
                     let (token, stored) = lifetime.new_token();
                     put(&node, &Robot::new(name.clone(), groups, vec![stored]), None).await?;
-                    super::say(format_args!("created robot {name}\ntoken: {token}"));
+                    say(format_args!("created robot {name}\ntoken: {token}"));
                 }
                 Self::Token(Token { name, lifetime, node }) => {
                     let (text, revision) = current(&node, "robot", &name).await?;
@@ -195,7 +197,7 @@ impl RobotCommand {
                     let excess = robot.tokens.len().saturating_sub(TOKENS_MAX);
                     robot.tokens.drain(..excess);
                     put(&node, &robot, Some(revision)).await?;
-                    super::say(format_args!("token: {token}"));
+                    say(format_args!("token: {token}"));
                 }
             }
             Ok(ExitCode::SUCCESS)

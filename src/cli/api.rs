@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::output::{complain, say};
 use crate::access::token::operator_proof;
 use crate::http::guard::FLOTILLA_NOT_READY;
 use crate::peers;
@@ -141,7 +142,7 @@ impl Query {
     /// # Errors
     /// It cannot be serialized as JSON.
     pub(super) fn show<T: Serialize>(&self, answer: &T, text: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
-        super::say(if self.json { serde_json::to_string(answer)? } else { text(answer) });
+        say(if self.json { serde_json::to_string(answer)? } else { text(answer) });
         Ok(())
     }
 }
@@ -337,7 +338,7 @@ impl Node {
         if let Some(warning) = warning
             && !self.learned.warned.swap(true, Ordering::Relaxed)
         {
-            super::complain(format_args!("warning: {warning}"));
+            complain(format_args!("warning: {warning}"));
         }
     }
 
@@ -482,7 +483,7 @@ pub(super) async fn patiently<T>(mut work: impl AsyncFnMut() -> Result<T, Failur
             Err(Failure::Temporary(error)) => {
                 let reason = format!("{error:#}");
                 if reason != last {
-                    super::complain(format_args!("{reason}; trying again"));
+                    complain(format_args!("{reason}; trying again"));
                     last = reason;
                 }
             }

@@ -8,6 +8,8 @@ use reqwest::Method;
 
 use super::access::full_name;
 use super::api::{self, Query};
+use super::input;
+use super::output::{self, complain};
 use crate::api::audit::AuditRecords;
 use crate::audit::Action;
 use crate::documents::access::ANONYMOUS;
@@ -32,11 +34,11 @@ pub(super) struct Audit {
     action: Option<Action>,
 
     /// How far to go back
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = super::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = input::duration)]
     since: Duration,
 
     /// Leave out requests from the last DURATION, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = super::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = input::duration)]
     until: Option<Duration>,
 
     #[command(flatten)]
@@ -56,23 +58,23 @@ impl Audit {
         let path = format!("/api/v1/audit?{}", parameters.finish());
         let answer = api::run(self.query.print(Method::GET, &path, |found: &AuditRecords| table(found)))?;
         if answer.records.is_empty() {
-            super::complain("no records match; nodes with auth = off keep none");
+            complain("no records match; nodes with auth = off keep none");
         }
         if answer.is_cut {
             let newest = answer.records.len();
-            super::complain(format_args!(
+            complain(format_args!(
                 "warning: only the newest {newest} records are shown; use --until to see those before"
             ));
         }
         for name in answer.unreachable {
-            super::complain(format_args!("warning: {name} did not answer, so its records are missing"));
+            complain(format_args!("warning: {name} did not answer, so its records are missing"));
         }
         Ok(ExitCode::SUCCESS)
     }
 }
 
 fn table(found: &AuditRecords) -> String {
-    let mut table = super::table(["time", "node", "who", "address", "request", "status", "allowed by"]);
+    let mut table = output::table(["time", "node", "who", "address", "request", "status", "allowed by"]);
     for record in &found.records {
         let request = format!("{} {}", record.method, record.path);
         let allowed_by = record.allowed_by.as_deref().unwrap_or("-");

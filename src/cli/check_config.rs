@@ -8,6 +8,8 @@ use anyhow::{Context as _, ensure};
 use flotilla_storage::data_dir;
 use rustix::fs::{Access, access};
 
+use super::input;
+use super::output::{complain, say};
 use crate::config::{Config, Flags, LEFT_OUT, Loaded};
 use crate::documents;
 use crate::http::tls::{CertificateSource, Identity};
@@ -25,19 +27,19 @@ pub(super) struct CheckConfig {
 
 impl CheckConfig {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let loaded = match super::load(&self.settings) {
+        let loaded = match input::load(&self.settings) {
             Ok(loaded) => loaded,
             Err(exit) => return Ok(exit),
         };
-        super::say(render(&loaded)?.trim_end());
+        say(render(&loaded)?.trim_end());
         let problems = problems(&loaded.config);
         for (key, problem) in &problems {
-            super::complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));
+            complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));
         }
         if loaded.config.is_left_out() {
-            super::complain(format_args!("warning: peers ({}): {LEFT_OUT}", loaded.origin("peers")));
+            complain(format_args!("warning: peers ({}): {LEFT_OUT}", loaded.origin("peers")));
         }
-        Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(super::EXIT_USAGE) })
+        Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(input::EXIT_USAGE) })
     }
 }
 

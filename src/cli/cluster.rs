@@ -10,6 +10,7 @@ use reqwest::Method;
 use super::api::{self, Node, Query};
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
+use super::output::{complain, say, table};
 use crate::api::status::{ClusterStatus, NodeStatus, Verdict};
 use crate::cluster::recovery::Task;
 use crate::kubernetes::Installation;
@@ -57,7 +58,7 @@ impl Cluster {
                 api::run(async {
                     node.send(Method::POST, "/api/v1/cluster/upgrade", |request| request).await.map(drop)
                 })?;
-                super::say(format_args!("The upgrade is complete."));
+                say(format_args!("The upgrade is complete."));
                 Ok(ExitCode::SUCCESS)
             }
             Self::Recover(recover) => {
@@ -103,7 +104,7 @@ impl Recover {
         Task::cancel(self.start.data_dir())?;
         ensure!(status.verdict == Verdict::NoQuorum, "the cluster has a quorum: there is nothing to recover");
         let known = |status: &ClusterStatus| format!("revision {} ({})", status.log_index, status.last_change);
-        super::say(format_args!("This node has data up to {}.", known(&status)));
+        say(format_args!("This node has data up to {}.", known(&status)));
         let others: Vec<_> = status.nodes.iter().filter(|node| node.id != own).collect();
         for other in &others {
             let Some(there) = self.node.at(&other.url) else { continue };
@@ -114,7 +115,7 @@ impl Recover {
                     return Err(error.context(reason));
                 }
                 Err(_) => {
-                    super::say(format_args!("{} is unreachable.", other.name));
+                    say(format_args!("{} is unreachable.", other.name));
                     continue;
                 }
             };
@@ -129,7 +130,7 @@ impl Recover {
                 "{0} is about to form a new cluster: restart it, and run `flotilla node rebuild` here, or there would be two",
                 other.name
             );
-            super::say(format_args!("{} has data up to {}.", other.name, known(&seen)));
+            say(format_args!("{} has data up to {}.", other.name, known(&seen)));
             ensure!(
                 (seen.log_term, seen.log_index) <= (status.log_term, status.log_index),
                 "{} has newer data than this node: run this command there",
@@ -192,7 +193,7 @@ impl Resize {
             let is_member = members.contains(&ordinal);
             let name = installation.pod(ordinal);
             if is_member && replicas <= ordinal {
-                super::say(format_args!("starting {name} again, to move its data"));
+                say(format_args!("starting {name} again, to move its data"));
                 installation.scale(ordinal + 1).await?;
                 self.wait(&name, true).await?;
             }
@@ -206,7 +207,7 @@ impl Resize {
                     self.wait(&name, false).await?;
                 }
                 leaving.leave().await?;
-                super::say(format_args!("removed {name}"));
+                say(format_args!("removed {name}"));
             }
             installation.scale(ordinal).await?;
             replicas = ordinal;
@@ -221,7 +222,7 @@ impl Resize {
         if replicas < self.size {
             installation.scale(self.size).await?;
         }
-        super::say(format_args!("scaled to {0}; set `replicas` to {0} in your own files, too", self.size));
+        say(format_args!("scaled to {0}; set `replicas` to {0} in your own files, too", self.size));
         Ok(())
     }
 
@@ -279,7 +280,7 @@ impl Status {
             Ok(ClusterStatus { verdict: Verdict::Healthy, .. }) => Ok(ExitCode::SUCCESS),
             Ok(_) => Ok(ExitCode::FAILURE),
             Err(error) => {
-                super::complain(format_args!("{error:#}"));
+                complain(format_args!("{error:#}"));
                 Ok(ExitCode::from(EXIT_NO_ANSWER))
             }
         }
@@ -291,7 +292,7 @@ fn render(status: &ClusterStatus) -> String {
     // Releases before 0.12 do not report it.
     let level = if status.level > 0 { format!("  level {}", status.level) } else { String::new() };
     let heads = ["name", "id", "role", "zone", "url", "version", "lag", "blob files", "missing", "secret", "state"];
-    let mut table = super::table(heads);
+    let mut table = table(heads);
     table.add_rows(status.nodes.iter().map(row));
     format!(
         "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}",

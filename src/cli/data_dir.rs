@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
+use super::output::say;
 use crate::cluster::recovery::Task;
 
 /// A change of a node's own data.
@@ -43,7 +44,7 @@ impl AtNextStart {
     pub(super) fn request(&self, task: Task, consequence: &str) -> anyhow::Result<()> {
         ensure!(self.yes, "{consequence}. Add --yes to continue");
         task.request(&self.data_dir)?;
-        super::say("Restart the node within an hour.");
+        say("Restart the node within an hour.");
         Ok(())
     }
 }

@@ -8,6 +8,8 @@ use flotilla_raft::{DocumentName, InvalidName};
 use reqwest::{Method, RequestBuilder};
 
 use super::api::{self, Node};
+use super::input;
+use super::output::{say, table};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
 use crate::documents::{join, parse_all, read};
 
@@ -50,7 +52,7 @@ pub(super) struct Apply {
     dry_run: bool,
 
     /// Only apply them if each document still has this revision
-    #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+    #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     if_match: Option<u64>,
 
     #[command(flatten)]
@@ -65,7 +67,7 @@ pub(super) struct Get {
     what: Option<String>,
 
     /// Print the documents that were in force at this revision
-    #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+    #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     revision: Option<u64>,
 
     #[command(flatten)]
@@ -91,7 +93,7 @@ pub(super) struct Rollback {
     document: DocumentName,
 
     /// Restore the version that was in force at this revision
-    #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+    #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     to: u64,
 
     #[command(flatten)]
@@ -120,12 +122,12 @@ impl Apply {
     fn run(self) -> anyhow::Result<()> {
         // The node checks them again, but only this check can name the file in its errors.
         let documents = match self.file.as_os_str() == "-" {
-            true => parse_all(&super::read_document(&self.file)?).context("standard input")?,
+            true => parse_all(&input::read_document(&self.file)?).context("standard input")?,
             false => read(&self.file)?,
         };
         ensure!(!documents.is_empty(), "there is no document on standard input");
         if self.dry_run {
-            documents.iter().for_each(|document| super::say(format_args!("{} is valid", document.name)));
+            documents.iter().for_each(|document| say(format_args!("{} is valid", document.name)));
             return Ok(());
         }
         let body = join(documents.into_iter().map(|document| document.text));
@@ -141,7 +143,7 @@ impl Get {
     fn run(self) -> anyhow::Result<()> {
         let texts = api::run(texts(&self.node, self.what.as_deref(), self.revision))?;
         if texts.is_empty() && self.what.as_deref().is_some_and(|what| what.starts_with("settings")) {
-            super::say("# No settings have been applied: the defaults are in force.\nkind: settings");
+            say("# No settings have been applied: the defaults are in force.\nkind: settings");
             return Ok(());
         }
         ensure!(
@@ -149,7 +151,7 @@ impl Get {
             "there is no document {}; `flotilla history` lists all",
             self.what.unwrap_or_default()
         );
-        super::say(join(texts).trim_end());
+        say(join(texts).trim_end());
         Ok(())
     }
 }
@@ -173,13 +175,13 @@ impl History {
         let path = self.document.map_or_else(String::new, |document| format!("/{document}/history"));
         let (DocumentVersions { mut versions, .. }, _) = api::run(self.node.get(&format!("/api/v1/documents{path}")))?;
         versions.sort_by_key(|version| std::cmp::Reverse(version.revision));
-        let mut table = super::table(["document", "revision", "time", "actor", ""]);
+        let mut table = table(["document", "revision", "time", "actor", ""]);
         for version in versions {
             let deleted = if version.deleted { "deleted" } else { "" };
             let document = version.document.to_string();
             table.add_row([&document, &version.revision.to_string(), &version.time, &version.actor, deleted]);
         }
-        super::say(table);
+        say(table);
         Ok(())
     }
 }
@@ -213,7 +215,7 @@ async fn change(
             DocumentResult::Unchanged => "unchanged",
             DocumentResult::Deleted => "deleted",
         };
-        super::say(format_args!("{document} {result} (revision {revision})"));
+        say(format_args!("{document} {result} (revision {revision})"));
     }
     Ok(())
 }

@@ -10,6 +10,8 @@ use reqwest::{Method, RequestBuilder, Response};
 use serde::Deserialize;
 
 use super::api::{self, Node};
+use super::input;
+use super::output::{say, table};
 use crate::api::documents::DocumentChanges;
 use crate::api::former::with_kind;
 use crate::api::status::{ClusterStatus, NodeStatus};
@@ -27,7 +29,7 @@ pub(super) enum Settings {
     Apply {
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
-        #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+        #[arg(long, value_name = "REVISION", value_parser = input::revision)]
         if_match: Option<u64>,
         #[command(flatten)]
         node: Node,
@@ -55,7 +57,7 @@ pub(super) enum Policy {
     #[command(hide = true)]
     Get {
         name: String,
-        #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+        #[arg(long, value_name = "REVISION", value_parser = input::revision)]
         at: Option<u64>,
         #[command(flatten)]
         node: Node,
@@ -64,7 +66,7 @@ pub(super) enum Policy {
     #[command(hide = true)]
     Delete {
         name: String,
-        #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+        #[arg(long, value_name = "REVISION", value_parser = input::revision)]
         if_match: Option<u64>,
         #[command(flatten)]
         node: Node,
@@ -80,9 +82,9 @@ pub(super) enum Policy {
     #[command(hide = true)]
     Rollback {
         name: String,
-        #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+        #[arg(long, value_name = "REVISION", value_parser = input::revision)]
         to: u64,
-        #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+        #[arg(long, value_name = "REVISION", value_parser = input::revision)]
         if_match: Option<u64>,
         #[command(flatten)]
         node: Node,
@@ -129,9 +131,9 @@ impl Settings {
             match self {
                 Self::Get { node } => print(&node, PATH).await,
                 Self::Apply { file, if_match, node } => {
-                    let body = super::read_document(&file)?;
+                    let body = input::read_document(&file)?;
                     let done = node.send(Method::PUT, PATH, |request| on(request.body(body), if_match)).await?;
-                    super::say(done_at(&done));
+                    say(done_at(&done));
                     Ok(())
                 }
             }
@@ -144,7 +146,7 @@ impl Policy {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let change = async |node: Node, method, name: String, rest, fill: &dyn Fn(RequestBuilder) -> RequestBuilder| {
             let done = node.send(method, &path(&name, rest), fill).await?;
-            super::say(format_args!("policy {name}: {}", done_at(&done)));
+            say(format_args!("policy {name}: {}", done_at(&done)));
             anyhow::Ok(())
         };
         match self {
@@ -185,12 +187,12 @@ fn done_at(answer: &Response) -> String {
 
 async fn print(node: &Node, path: &str) -> anyhow::Result<()> {
     let answer = node.send(Method::GET, path, |request| request).await?;
-    super::say(answer.text().await?.trim_end());
+    say(answer.text().await?.trim_end());
     Ok(())
 }
 
 async fn apply(file: &Path, node: &Node) -> anyhow::Result<()> {
-    let policies = with_kind(&super::read_document(file)?);
+    let policies = with_kind(&input::read_document(file)?);
     let checked = parse_all(&policies).with_context(|| file.display().to_string())?;
     let others = checked.iter().find(|document| document.name.kind() != "policy");
     anyhow::ensure!(!checked.is_empty() && others.is_none(), "{} must contain policies only", file.display());
@@ -198,47 +200,47 @@ async fn apply(file: &Path, node: &Node) -> anyhow::Result<()> {
     let DocumentChanges { changes } = done.json().await?;
     for change in changes {
         let name = change.document.as_str().trim_start_matches("policy/");
-        super::say(format_args!("policy {name}: done at revision {}", change.revision));
+        say(format_args!("policy {name}: done at revision {}", change.revision));
     }
     Ok(())
 }
 
 async fn list(node: &Node) -> anyhow::Result<()> {
     let (Policies { policies }, _) = node.get("/api/v1/policies").await?;
-    let mut table = super::table(["name", "mode", "revision", "since"]);
+    let mut table = table(["name", "mode", "revision", "since"]);
     let mut reasons = Vec::new();
     for policy in policies {
         reasons.extend(policy.not_understood.map(|reason| format!("{}: {reason}", policy.name)));
         let mode = policy.mode.unwrap_or_else(|| "not understood".to_owned());
         table.add_row([policy.name, mode, policy.revision.to_string(), policy.time]);
     }
-    super::say(table);
-    reasons.into_iter().for_each(super::say);
+    say(table);
+    reasons.into_iter().for_each(say);
     Ok(())
 }
 
 async fn history(node: &Node, name: &str) -> anyhow::Result<()> {
     let (Versions { history }, _) = node.get(&path(name, "/history")).await?;
-    let mut table = super::table(["revision", "time", "what"]);
+    let mut table = table(["revision", "time", "what"]);
     for version in history {
         let what = if version.document.is_some() { "put" } else { "removed" };
         table.add_row([version.revision.to_string(), version.time, what.to_owned()]);
     }
-    super::say(table);
+    say(table);
     Ok(())
 }
 
 impl NodeList {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let (status, _): (ClusterStatus, _) = self.node.get("/api/v1/cluster").await?;
-        let mut table = super::table(["name", "id", "role", "reachable", "zone", "weight", "url", "state"]);
+        let mut table = table(["name", "id", "role", "reachable", "zone", "weight", "url", "state"]);
         for node in status.nodes {
             let role = format!("{:?}", node.role).to_lowercase();
             let (reachable, state) = (if node.reachable { "yes" } else { "no" }.to_owned(), state(&node));
             // All nodes have the same weight today.
             table.add_row([node.name, node.id, role, reachable, node.zone, "1".to_owned(), node.url, state]);
         }
-        super::say(table);
+        say(table);
         Ok(())
     }
 }

@@ -9,8 +9,8 @@ use anyhow::Context as _;
 use flotilla_raft::recovery::{self, Verified};
 use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file};
 
-use super::counted;
-use super::{api, complain, say};
+use super::api;
+use super::output::{complain, counted, say};
 use crate::cluster::recovery::{each_file, incomplete_images};
 use crate::upkeep::{Reading, take_back};
 use crate::{identity, node};

@@ -7,7 +7,7 @@ use flotilla_storage::Digest;
 use reqwest::Method;
 
 use super::api::{self, Query};
-use super::counted;
+use super::output::{counted, table};
 use crate::api::gc::{DigestUse, GcPlan, GcReport, Unused};
 
 /// Show unused data, or delete what is due
@@ -50,7 +50,7 @@ fn plan(plan: &GcPlan) -> String {
     if plan.unused.is_empty() {
         return "No unused data.".to_owned();
     }
-    let mut table = super::table(["kind", "repository", "digest", "unused since", "deleted after"]);
+    let mut table = table(["kind", "repository", "digest", "unused since", "deleted after"]);
     for one in &plan.unused {
         let kind = format!("{:?}", one.kind).to_lowercase();
         let repository = one.repository.as_deref().unwrap_or_default();

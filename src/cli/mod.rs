@@ -17,8 +17,10 @@ mod drill;
 mod former;
 mod fsck;
 mod gc;
+mod input;
 mod node;
 mod node_setup;
+mod output;
 mod policy;
 mod registry_client;
 mod repository;
@@ -27,30 +29,19 @@ mod scrub;
 mod secret;
 mod serve;
 #[cfg(test)]
-mod surface;
+mod surface_tests;
 mod tag;
 mod test_image;
 mod watch;
 
 use std::ffi::OsString;
-use std::fmt::Display;
-use std::io::{Read as _, Write as _};
-use std::os::fd::AsFd as _;
-use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use comfy_table::{Table, presets};
-use tokio::io::Interest;
-use tokio::net::unix::pipe;
 
-use crate::config::{Flags, Loaded};
+use self::input::EXIT_USAGE;
+use self::output::complain;
 use crate::pem;
-
-/// Exit status for invalid arguments or configuration, as in clap.
-const EXIT_USAGE: u8 = 2;
 
 /// A highly available OCI registry.
 #[derive(Debug, Parser)]
@@ -152,81 +143,6 @@ fn misplaced_secret() -> Option<String> {
     let mut variables = std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value));
     let variable = variables.find(|(name, value)| name.starts_with("FLOTILLA_") && is_secret(value));
     argument.map(|number| format!("argument {number}")).or(variable.map(|(name, _)| name))
-}
-
-/// Loads the configuration, or prints the error and returns the exit status.
-fn load(flags: &Flags) -> Result<Loaded, ExitCode> {
-    Loaded::load(flags, std::env::vars_os()).map_err(|refused| {
-        complain(format_args!("invalid configuration: {refused}"));
-        ExitCode::from(EXIT_USAGE)
-    })
-}
-
-/// Reads a text file, or standard input for `-`.
-fn read_document(file: &Path) -> anyhow::Result<String> {
-    let text = match file.as_os_str() == "-" {
-        true => {
-            let mut text = String::new();
-            std::io::stdin().read_to_string(&mut text).map(|_| text)
-        }
-        false => std::fs::read_to_string(file),
-    };
-    text.with_context(|| format!("cannot read {}", file.display()))
-}
-
-/// Parses a duration.
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 1h")
-}
-
-/// Parses a revision.
-fn revision(text: &str) -> Result<u64, &'static str> {
-    text.parse().map_err(|_| "expected a revision, such as 12")
-}
-
-/// Returns `1 manifest` or `2 manifests`.
-fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -> String {
-    format!("{count} {what}{}", if count == N::from(1) { "" } else { "s" })
-}
-
-/// A table without lines between its cells.
-fn table<const N: usize>(heads: [&str; N]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header(heads);
-    table
-}
-
-/// Prints a line to standard output. A closed pipe is ignored, and the command continues. If the line cannot be written
-/// for another reason, such as a full disk, the process exits, because incomplete output must not look complete.
-fn say(line: impl Display) {
-    if let Err(error) = writeln!(std::io::stdout(), "{line}").and_then(|()| std::io::stdout().flush())
-        && error.kind() != std::io::ErrorKind::BrokenPipe
-    {
-        complain(format_args!("cannot write the output: {error}"));
-        std::process::exit(1);
-    }
-}
-
-/// Waits until the reader of standard output has closed it, as after `| head -1`. Waits forever if it is a file or a
-/// terminal.
-async fn output_closed() {
-    // The checked variant would make standard output non-blocking, also for `say`.
-    match std::io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked) {
-        // epoll reports an error for a pipe without a reader, even if nothing is written.
-        Ok(output) => while output.ready(Interest::ERROR).await.is_ok_and(|ready| !ready.is_error()) {},
-        Err(_) => std::future::pending().await,
-    }
-}
-
-/// The name under which this program was started, for commands that it suggests.
-fn program() -> String {
-    std::env::args().next().unwrap_or_else(|| "flotilla".to_owned())
-}
-
-/// Prints an error or a warning to standard error.
-fn complain(line: impl Display) {
-    let _ = writeln!(std::io::stderr(), "flotilla: {line}");
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use reqwest::Method;
 use super::api::{self, Node};
 use super::data_dir::AtNextStart;
 use super::former;
+use super::output::say;
 use crate::api::nodes::Removed;
 use crate::api::status::{ClusterStatus, NodeStatus, Verdict};
 use crate::cluster::recovery::Task;
@@ -127,12 +128,12 @@ impl Rebuild {
         self.start.request(Task::Rebuild, consequence)?;
         if members.is_empty() {
             let names: Vec<&str> = others.iter().map(|node| node.name.as_str()).collect();
-            super::say(format_args!("It will join the cluster of {}, if its `peers` lists them.", names.join(", ")));
-            super::say(
+            say(format_args!("It will join the cluster of {}, if its `peers` lists them.", names.join(", ")));
+            say(
                 "Images that only this node knows will be lost. To keep them, run `flotilla export` on it before that.",
             );
             if own.is_empty() {
-                super::say("Its former id is lost. Once it has joined, run `flotilla node replace` with its name.");
+                say("Its former id is lost. Once it has joined, run `flotilla node replace` with its name.");
             }
             return Ok(());
         }
@@ -140,7 +141,7 @@ impl Rebuild {
         // are not lost.
         let removed = self.node.send(Method::DELETE, &path(&own, "?force=true"), |request| request).await;
         let Err(error) = removed else {
-            super::say("The node has left the cluster, and stops. It joins again when it is restarted.");
+            say("The node has left the cluster, and stops. It joins again when it is restarted.");
             return Ok(());
         };
         let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
@@ -175,7 +176,7 @@ impl Drain {
         let method = if self.undo { Method::DELETE } else { Method::PUT };
         self.node.send(method, &path(&self.member, "/drain"), |request| request).await?;
         let state = if self.undo { "is no longer being drained" } else { "is being drained" };
-        super::say(format_args!("{} {state}", self.member));
+        say(format_args!("{} {state}", self.member));
         Ok(())
     }
 }
@@ -188,7 +189,7 @@ impl Decommission {
     async fn run(self) -> anyhow::Result<()> {
         self.drain().await?;
         self.leave().await?;
-        super::say(format_args!("removed {}; its data is no longer needed", self.member));
+        say(format_args!("removed {}; its data is no longer needed", self.member));
         say_outlook(&self.node).await
     }
 
@@ -221,7 +222,7 @@ impl Decommission {
             }
             let left = blobs.held + blobs.surplus;
             if said.replace(left) != Some(left) && blobs.compared {
-                super::say(format_args!("blobs left on {}: {left}", self.member));
+                say(format_args!("blobs left on {}: {left}", self.member));
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -250,7 +251,7 @@ impl Decommission {
 impl Replace {
     async fn run(self) -> anyhow::Result<()> {
         self.node.send(Method::POST, &path(&self.member, "/replace"), |request| request).await?;
-        super::say(format_args!(
+        say(format_args!(
             "replaced {}; `flotilla cluster status` shows how much data it still has to copy",
             self.member
         ));
@@ -262,9 +263,9 @@ impl Remove {
     async fn run(self) -> anyhow::Result<()> {
         let path = path(&self.member, &format!("?force={}", self.force));
         let answer = self.node.send(Method::DELETE, &path, |request| request).await?;
-        super::say(format_args!("removed {}", self.member));
+        say(format_args!("removed {}", self.member));
         if let Removed { may_be_lost: Some(lost) } = answer.json().await? {
-            super::say(format_args!("this may have been lost: {lost}"));
+            say(format_args!("this may have been lost: {lost}"));
         }
         say_outlook(&self.node).await
     }
@@ -273,7 +274,7 @@ impl Remove {
 /// Prints how many more nodes the cluster can lose, because with one member fewer that may be none.
 async fn say_outlook(node: &Node) -> anyhow::Result<()> {
     let (status, _): (ClusterStatus, _) = node.get("/api/v1/cluster").await?;
-    super::say(status.sentence());
+    say(status.sentence());
     Ok(())
 }
 

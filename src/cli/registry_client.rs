@@ -14,8 +14,7 @@ use reqwest::header::{
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url};
 
 use super::api::Node;
-use super::test_image::{Image, MANIFEST, digest};
-use crate::cli::dev::DescribedNode;
+use super::test_image::{MANIFEST, TestImage, digest};
 
 /// During an election, a node may hold a request for ten seconds before it responds.
 const REQUEST_WITHIN: Duration = Duration::from_secs(12);
@@ -49,7 +48,7 @@ pub(super) struct Trouble {
 
 /// A response with a success status.
 #[derive(Debug)]
-struct Answer {
+struct Acknowledgement {
     headers: HeaderMap,
     body: Bytes,
     /// An earlier attempt may still take effect later, and then this response is no longer true.
@@ -72,6 +71,13 @@ impl Trouble {
     }
 }
 
+/// The name and the URL of a node.
+#[derive(Clone, Debug)]
+pub(super) struct NamedUrl {
+    pub(super) name: String,
+    pub(super) url: String,
+}
+
 /// How to reach a node, and to log in to it.
 #[derive(Debug)]
 struct Endpoint {
@@ -84,7 +90,7 @@ struct Endpoint {
 /// A client of all nodes.
 #[derive(Clone, Debug)]
 pub(super) struct RegistryClient {
-    nodes: Vec<DescribedNode>,
+    nodes: Vec<NamedUrl>,
     /// By the URLs of the nodes.
     endpoints: Arc<HashMap<String, Endpoint>>,
     /// The login and the certificate authority.
@@ -96,7 +102,7 @@ impl RegistryClient {
     ///
     /// # Errors
     /// A URL is invalid, or the certificate authority cannot be read.
-    pub(super) fn new(nodes: Vec<DescribedNode>, login: &Node) -> anyhow::Result<Self> {
+    pub(super) fn new(nodes: Vec<NamedUrl>, login: &Node) -> anyhow::Result<Self> {
         let endpoints = nodes.iter().map(|node| {
             let url: Url = node.url.parse().with_context(|| format!("the URL of {} is {:?}", node.name, node.url))?;
             let http = login.client_for(&url)?.connect_timeout(CONNECT_WITHIN).timeout(REQUEST_WITHIN).build()?;
@@ -106,7 +112,7 @@ impl RegistryClient {
         Ok(Self { nodes, endpoints: Arc::new(endpoints), login: login.clone() })
     }
 
-    pub(super) fn nodes(&self) -> &[DescribedNode] {
+    pub(super) fn nodes(&self) -> &[NamedUrl] {
         &self.nodes
     }
 
@@ -115,7 +121,7 @@ impl RegistryClient {
     ///
     /// # Errors
     /// No node acknowledged it.
-    pub(super) async fn push(&self, first: usize, place: &Place, image: &Image) -> Result<bool, Trouble> {
+    pub(super) async fn push(&self, first: usize, place: &TagName, image: &TestImage) -> Result<bool, Trouble> {
         for blob in [&image.config, &image.layer] {
             // The manifest is never sent if a blob is missing, so the push had no effect.
             self.push_blob(first, &place.repository, blob).await.map_err(Trouble::failed)?;
@@ -127,7 +133,7 @@ impl RegistryClient {
     ///
     /// # Errors
     /// No node acknowledged it.
-    pub(super) async fn put_manifest(&self, first: usize, place: &Place, image: &Image) -> Result<bool, Trouble> {
+    pub(super) async fn put_manifest(&self, first: usize, place: &TagName, image: &TestImage) -> Result<bool, Trouble> {
         let path = format!("/v2/{}/manifests/{}", place.repository, place.tag);
         let fill = |request: RequestBuilder| request.header(CONTENT_TYPE, MANIFEST).body(image.manifest.clone());
         Ok(self.send(first, Method::PUT, &path, fill).await?.is_disputed)
@@ -228,7 +234,7 @@ impl RegistryClient {
         Err(last)
     }
 
-    async fn push_blob_to(&self, node: &DescribedNode, repository: &str, blob: &Bytes) -> Result<(), Refusal> {
+    async fn push_blob_to(&self, node: &NamedUrl, repository: &str, blob: &Bytes) -> Result<(), Refusal> {
         let path = format!("/v2/{repository}/blobs/uploads/");
         let opened = self.attempt(node, Method::POST, &path, |request| request.header(CONTENT_LENGTH, 0)).await?;
         let strange = || Refusal {
@@ -252,12 +258,12 @@ impl RegistryClient {
         method: Method,
         path: &str,
         fill: impl Fn(RequestBuilder) -> RequestBuilder,
-    ) -> Result<Answer, Trouble> {
+    ) -> Result<Acknowledgement, Trouble> {
         let mut is_disputed = false;
         let (mut status, mut reason) = (None, String::from("there are no nodes"));
         for node in self.from(first) {
             let refusal = match self.attempt(node, method.clone(), path, &fill).await {
-                Ok(answer) => return Ok(Answer { is_disputed, ..answer }),
+                Ok(answer) => return Ok(Acknowledgement { is_disputed, ..answer }),
                 Err(refusal) => refusal,
             };
             (status, reason) = (refusal.status, refusal.reason);
@@ -273,11 +279,11 @@ impl RegistryClient {
 
     async fn attempt(
         &self,
-        node: &DescribedNode,
+        node: &NamedUrl,
         method: Method,
         path: &str,
         fill: impl Fn(RequestBuilder) -> RequestBuilder,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Acknowledgement, Refusal> {
         let request = format!("{method} {}{path}", node.url);
         let lost = |is_unsent, error: anyhow::Error| Refusal {
             status: None,
@@ -293,7 +299,7 @@ impl RegistryClient {
         let (status, headers) = (answer.status(), answer.headers().clone());
         let body = read(answer).await.map_err(|error| lost(false, error))?;
         if status.is_success() {
-            return Ok(Answer { headers, body: body.into(), is_disputed: false });
+            return Ok(Acknowledgement { headers, body: body.into(), is_disputed: false });
         }
         let said: String = String::from_utf8_lossy(&body).chars().take(REASON_MAX_CHARS).collect();
         let reason = format!("{request}: {} {}", status.as_u16(), said.trim());
@@ -301,7 +307,7 @@ impl RegistryClient {
     }
 
     /// The client of a node, and the header that logs in.
-    async fn logged_in(&self, node: &DescribedNode) -> anyhow::Result<(&Client, Option<HeaderValue>)> {
+    async fn logged_in(&self, node: &NamedUrl) -> anyhow::Result<(&Client, Option<HeaderValue>)> {
         let endpoint = self.endpoints.get(&node.url).context("an unknown node")?;
         let known = endpoint.authorization.lock().clone();
         if let Some((_, authorization)) = known.filter(|(made, _)| made.elapsed() < LOGIN_FOR) {
@@ -314,14 +320,14 @@ impl RegistryClient {
     }
 
     /// All nodes, starting with `first`.
-    fn from(&self, first: usize) -> impl Iterator<Item = &DescribedNode> {
+    fn from(&self, first: usize) -> impl Iterator<Item = &NamedUrl> {
         self.nodes.iter().cycle().skip(first % self.nodes.len().max(1)).take(self.nodes.len())
     }
 }
 
 /// The destination of a push.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct TagName {
     pub(super) repository: String,
     pub(super) tag: String,
 }
@@ -368,11 +374,7 @@ mod tests {
         // The program does this when it starts. Another test may have done it.
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Nothing listens on these ports.
-        let node = |port: u16| DescribedNode {
-            name: format!("n{port}"),
-            url: format!("http://127.0.0.1:{port}"),
-            ..DescribedNode::default()
-        };
+        let node = |port: u16| NamedUrl { name: format!("n{port}"), url: format!("http://127.0.0.1:{port}") };
         RegistryClient::new(vec![node(1), node(2), node(3)], &Node::default()).expect("a client")
     }
 
@@ -386,8 +388,8 @@ mod tests {
 
     #[tokio::test]
     async fn what_reached_no_node_has_failed_and_is_not_unknown() {
-        let image = Image::random(&mut rand::rng());
-        let place = Place { repository: "drill/x".to_owned(), tag: "t".to_owned() };
+        let image = TestImage::random(&mut rand::rng());
+        let place = TagName { repository: "drill/x".to_owned(), tag: "t".to_owned() };
         let trouble = nobody().put_manifest(0, &place, &image).await.expect_err("nobody listens");
         assert_eq!(trouble.outcome, Outcome::Failed, "{}", trouble.reason);
         assert!(trouble.reason.contains("127.0.0.1:3"), "{}", trouble.reason);

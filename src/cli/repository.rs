@@ -9,6 +9,7 @@ use flotilla_raft::RepositoryName;
 use reqwest::Method;
 
 use super::api::{self, Query};
+use super::output::table;
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 
 /// List repositories with their sizes, and delete them
@@ -86,7 +87,7 @@ fn list(all: &Repositories) -> String {
     if all.total == 0 {
         return "There are no repositories.".to_owned();
     }
-    let mut table = super::table(["repository", "size", "shared", "growth", "last push"]);
+    let mut table = table(["repository", "size", "shared", "growth", "last push"]);
     for one in &all.repositories {
         table.add_row([
             one.repository.clone(),

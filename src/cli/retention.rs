@@ -6,7 +6,7 @@ use bytesize::ByteSize;
 use reqwest::Method;
 
 use super::api::{self, Query};
-use super::counted;
+use super::output::{counted, table};
 use crate::api::retention::{RetentionPlan, RetentionReport};
 
 /// Show which tags the retention rules would delete, or delete them now
@@ -38,7 +38,7 @@ fn plan(plan: &RetentionPlan) -> String {
     if plan.untagged_total == 0 {
         return tags;
     }
-    let mut table = super::table(["repository", "image without a tag", "since", "deleted after"]);
+    let mut table = table(["repository", "image without a tag", "since", "deleted after"]);
     for one in &plan.untagged {
         table.add_row([&one.repository, &one.digest, &one.untagged_since, &one.due_at]);
     }
@@ -50,7 +50,7 @@ fn tags(plan: &RetentionPlan) -> String {
     if plan.total == 0 {
         return "No retention rule deletes a tag.".to_owned();
     }
-    let mut table = super::table(["repository", "tag", "digest", "last moved", "reason"]);
+    let mut table = table(["repository", "tag", "digest", "last moved", "reason"]);
     for one in &plan.tags {
         table.add_row([&one.repository, &one.tag, &one.digest, &one.moved_at, &one.reason]);
     }

@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use reqwest::Method;
 
 use super::api::{self, Query};
+use super::output::table;
 use crate::api::scrub::Scrubs;
 use crate::upkeep::NodeScrub;
 
@@ -32,7 +33,7 @@ impl Scrub {
 }
 
 fn status(scrubs: &Scrubs) -> String {
-    let mut table = super::table(["node", "began", "ended", "files", "verified", "of", "damaged"]);
+    let mut table = table(["node", "began", "ended", "files", "verified", "of", "damaged"]);
     table.add_rows(scrubs.nodes.iter().map(row));
     table.trim_fmt()
 }

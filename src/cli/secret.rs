@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::api::SECRET_FILE;
+use super::output::say;
 use crate::peers;
 
 /// Create a cluster secret, which the nodes use to trust each other.
@@ -37,14 +38,14 @@ pub(super) struct Ca {
 impl SecretCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let Self::New(New { names }) = self;
-        super::say(peers::generate(&names)?.trim_end());
+        say(peers::generate(&names)?.trim_end());
         Ok(ExitCode::SUCCESS)
     }
 }
 
 impl Ca {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        super::say(peers::read(&self.secret_file)?.authority);
+        say(peers::read(&self.secret_file)?.authority);
         Ok(ExitCode::SUCCESS)
     }
 }

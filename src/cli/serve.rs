@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
 
+use super::input;
 use crate::config::{Config, Flags, LogFormat};
 use crate::node;
 
@@ -20,7 +21,7 @@ pub(super) struct Serve {
 
 impl Serve {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let config = match super::load(&self.settings) {
+        let config = match input::load(&self.settings) {
             Ok(loaded) => loaded.config,
             Err(exit) => return Ok(exit),
         };

@@ -10,6 +10,8 @@ use reqwest::{Method, RequestBuilder};
 use serde::Deserialize;
 
 use super::api::{self, Node, Query};
+use super::input;
+use super::output::{say, table};
 use crate::api::tags::{Rollback as RollbackTo, RolledBack, TagHistory};
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
 
@@ -51,7 +53,7 @@ pub(super) struct Rollback {
     tag: TagName,
 
     /// The revision to return to, as shown by `flotilla tag history`
-    #[arg(long, value_name = "REVISION", value_parser = super::revision)]
+    #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     to: u64,
 
     /// Only change the tag if it points at this digest now
@@ -117,7 +119,7 @@ impl FromStr for Change {
 }
 
 #[derive(Deserialize)]
-struct Tags {
+struct TagPage {
     tags: Vec<String>,
 }
 
@@ -139,8 +141,8 @@ impl List {
     async fn run(self) -> anyhow::Result<()> {
         let mut next = Some(format!("/v2/{}/tags/list", self.repository));
         while let Some(path) = next {
-            let (page, after): (Tags, _) = self.node.get(&path).await?;
-            page.tags.into_iter().for_each(super::say);
+            let (page, after): (TagPage, _) = self.node.get(&path).await?;
+            page.tags.into_iter().for_each(say);
             next = after;
         }
         Ok(())
@@ -157,7 +159,7 @@ impl History {
             next = after;
         }
         self.query.show(&all, |all| {
-            let mut table = super::table(["revision", "digest", "time", "actor"]);
+            let mut table = table(["revision", "digest", "time", "actor"]);
             for version in &all.history {
                 let digest = version.digest.as_deref().unwrap_or("(deleted)");
                 table.add_row([&version.revision.to_string(), digest, &version.time, &version.actor]);
@@ -178,7 +180,7 @@ impl Rollback {
             }
         };
         let RolledBack { revision, digest } = self.node.send(Method::POST, &path, fill).await?.json().await?;
-        super::say(format_args!("{} now points at {digest} (revision {revision})", self.tag));
+        say(format_args!("{} now points at {digest} (revision {revision})", self.tag));
         Ok(())
     }
 }
@@ -196,8 +198,8 @@ impl Move {
         let TagsChanged { revision } = answer.json().await?;
         for Change { name, digest } in &self.changes {
             match digest {
-                Some(digest) => super::say(format_args!("{name} now points at {digest} (revision {revision})")),
-                None => super::say(format_args!("{name} was deleted (revision {revision})")),
+                Some(digest) => say(format_args!("{name} now points at {digest} (revision {revision})")),
+                None => say(format_args!("{name} was deleted (revision {revision})")),
             }
         }
         Ok(())

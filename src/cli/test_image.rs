@@ -15,7 +15,7 @@ const LAYER_BYTES: usize = 64 * 1024;
 
 /// An image with one layer.
 #[derive(Clone, Debug)]
-pub(super) struct Image {
+pub(super) struct TestImage {
     pub(super) config: Bytes,
     pub(super) layer: Bytes,
     pub(super) manifest: Bytes,
@@ -23,7 +23,7 @@ pub(super) struct Image {
     pub(super) digest: String,
 }
 
-impl Image {
+impl TestImage {
     /// An image with a random layer, which no registry has yet.
     pub(super) fn random(random: &mut impl Rng) -> Self {
         let mut layer = vec![0; LAYER_BYTES];
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn versions_of_an_image_differ_in_their_manifest_alone() {
-        let image = Image::random(&mut rand::rng());
+        let image = TestImage::random(&mut rand::rng());
         let (first, second) = (image.with_version(1), image.with_version(2));
         assert_eq!((first.blobs(), image.blobs()), (image.blobs(), second.blobs()));
         assert!(image.digest != first.digest && first.digest != second.digest);

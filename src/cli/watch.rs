@@ -9,6 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 
 use super::api::{self, Failure, Node};
+use super::output::{complain, output_closed, say};
 use crate::api::event::Event;
 
 /// A node sends something at least every 15 seconds. After this time without data, the connection is considered lost.
@@ -40,7 +41,7 @@ impl Watch {
         api::run(async {
             tokio::select! {
                 error = self.follow_on() => Err(error),
-                () = super::output_closed() => Ok(ExitCode::SUCCESS),
+                () = output_closed() => Ok(ExitCode::SUCCESS),
             }
         })
     }
@@ -57,7 +58,7 @@ impl Watch {
                     // Not again if nothing has happened since.
                     let reason = (format!("{error:#}"), self.since.clone());
                     if reason != last {
-                        super::complain(format_args!("{}; trying again", reason.0));
+                        complain(format_args!("{}; trying again", reason.0));
                         last = reason;
                     }
                 }
@@ -104,7 +105,7 @@ impl Watch {
         };
         let data = serde_json::from_str(data)
             .context("cannot parse an event: is the node running a different version of Flotilla?")?;
-        super::say(serde_json::to_string(&Event { id: id.to_owned(), event: event.to_owned(), data })?);
+        say(serde_json::to_string(&Event { id: id.to_owned(), event: event.to_owned(), data })?);
         self.since = Some(id.to_owned());
         Ok(())
     }

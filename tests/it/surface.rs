@@ -1,5 +1,5 @@
 //! What releases have offered to users and scripts must still work. `tests/surface` lists it. Commands, settings and
-//! documents are compared beside the command line (`src/cli/surface.rs`), everything else here.
+//! documents are compared beside the command line (`src/cli/surface_tests.rs`), everything else here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -24,32 +24,32 @@ const PAGE: u64 = 100;
 const PAGE_REQUESTS: u64 = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum ListedPages {
     Walk,
     First,
     Last,
 }
 
-struct Tags {
+struct TagListing {
     plan: Arc<Plan>,
-    part: Part,
+    part: ListedPages,
     fixture: Arc<Fixture>,
 }
 
 /// All pages of 1,000 tags; the first page of 100; the last page of 100. One client.
 pub(crate) fn list(plan: &Arc<Plan>) -> Vec<Box<dyn Case>> {
     let fixture = Fixture::small(plan, "tags", 1);
-    let case = |part| Box::new(Tags { plan: plan.clone(), part, fixture: fixture.clone() }) as Box<dyn Case>;
-    [Part::First, Part::Last, Part::Walk].map(case).into()
+    let case = |part| Box::new(TagListing { plan: plan.clone(), part, fixture: fixture.clone() }) as Box<dyn Case>;
+    [ListedPages::First, ListedPages::Last, ListedPages::Walk].map(case).into()
 }
 
 #[async_trait]
-impl Case for Tags {
+impl Case for TagListing {
     fn name(&self) -> String {
         match self.part {
-            Part::Walk => format!("tags/all-pages-of-{WALK_PAGE}"),
-            Part::First => format!("tags/first-page-of-{PAGE}"),
-            Part::Last => format!("tags/last-page-of-{PAGE}"),
+            ListedPages::Walk => format!("tags/all-pages-of-{WALK_PAGE}"),
+            ListedPages::First => format!("tags/first-page-of-{PAGE}"),
+            ListedPages::Last => format!("tags/last-page-of-{PAGE}"),
         }
     }
 
@@ -80,17 +80,17 @@ impl Case for Tags {
 
     async fn round(&self, registry: &Arc<Registry>, _round: u32) -> Result<Tally> {
         let (fixture, target, part, tags) = (self.fixture.clone(), registry.clone(), self.part, self.plan.args.tags);
-        let count = if part == Part::Walk { 5 } else { PAGE_REQUESTS };
-        let seen: Arc<Seen> = Arc::default();
+        let count = if part == ListedPages::Walk { 5 } else { PAGE_REQUESTS };
+        let seen: Arc<Oddities> = Arc::default();
         let oddities = seen.clone();
         let mut tally = drive(registry, self.plan.load(1, count), move |_, _| {
             let (fixture, session, seen) = (fixture.clone(), target.session(), oddities.clone());
             async move {
                 let repository = &fixture.repository;
                 let (start, page) = match part {
-                    Part::Walk => (0, WALK_PAGE),
-                    Part::First => (0, PAGE),
-                    Part::Last => (tags - PAGE, PAGE),
+                    ListedPages::Walk => (0, WALK_PAGE),
+                    ListedPages::First => (0, PAGE),
+                    ListedPages::Last => (tags - PAGE, PAGE),
                 };
                 let last = (start > 0).then(|| fixture::tag(start - 1));
                 let mut answer = session.first_tags(repository, page, last.as_deref()).await?;
@@ -98,7 +98,7 @@ impl Case for Tags {
                 if received.len() as u64 > page {
                     seen.unpaged.store(true, Ordering::Relaxed);
                 }
-                if part == Part::Walk {
+                if part == ListedPages::Walk {
                     while let Some(next) = answer.next {
                         answer = session.tags_at(repository, next).await?;
                         received.append(&mut answer.tags);
@@ -107,7 +107,7 @@ impl Case for Tags {
                         }
                     }
                 }
-                check(received, start, if part == Part::Walk { tags } else { page }, tags, &seen)?;
+                check(received, start, if part == ListedPages::Walk { tags } else { page }, tags, &seen)?;
                 Ok(0)
             }
         })
@@ -119,12 +119,12 @@ impl Case for Tags {
 
 /// Departures from the specification that are worth a note and do not make the figures worthless.
 #[derive(Debug, Default)]
-struct Seen {
+struct Oddities {
     unpaged: AtomicBool,
     unordered: AtomicBool,
 }
 
-impl Seen {
+impl Oddities {
     fn notes(&self) -> impl Iterator<Item = String> {
         let notes = [
             (
@@ -138,7 +138,7 @@ impl Seen {
 }
 
 /// The tags must be the ones made, from `start` on; a registry that ignores `n` and `last` answers all.
-fn check(mut received: Vec<String>, start: u64, wanted: u64, all: u64, seen: &Seen) -> Result<()> {
+fn check(mut received: Vec<String>, start: u64, wanted: u64, all: u64, seen: &Oddities) -> Result<()> {
     let ignored = received.len() as u64 == all && all != wanted;
     let (start, wanted) = if ignored { (0, all) } else { (start, wanted) };
     if received.len() as u64 != wanted {
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_missing_tag_is_a_mismatch_and_a_misplaced_one_is_noted() {
-        let seen = Seen::default();
+        let seen = Oddities::default();
         let mut tags: Vec<String> = (10..20).map(fixture::tag).collect();
         check(tags.clone(), 10, 10, 50, &seen).expect("complete and in order");
         assert_eq!(seen.notes().count(), 0);

@@ -27,16 +27,16 @@ pub async fn big_blob(mib: u64, seed: u64) -> anyhow::Result<()> {
 
 async fn run(cluster: &Cluster, mib: u64, seed: u64) -> anyhow::Result<()> {
     let client = |index| cluster.client_of(cluster.node(index)).with_timeout(REQUEST_TIMEOUT);
-    let whole = Content::new(seed, mib).await?;
+    let whole = GeneratedBlob::new(seed, mib).await?;
     put(&client(0), &whole).await?;
     pull(&client(1), &whole).await?;
-    let quarter = Content::new(seed.wrapping_add(1), mib.div_ceil(4)).await?;
+    let quarter = GeneratedBlob::new(seed.wrapping_add(1), mib.div_ceil(4)).await?;
     patch(&client(1), &quarter).await?;
     pull(&client(2), &quarter).await?;
     check_peak_rss(cluster, PEAK_RSS_MIB)
 }
 
-async fn put(client: &Client, content: &Content) -> anyhow::Result<()> {
+async fn put(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
     let began = Instant::now();
     let location = with_query(&client.open_upload("big/blob").await?, &format!("digest={}", content.digest));
     let length = Some(content.mib * MIB);
@@ -46,7 +46,7 @@ async fn put(client: &Client, content: &Content) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn patch(client: &Client, content: &Content) -> anyhow::Result<()> {
+async fn patch(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
     let began = Instant::now();
     let location = client.open_upload("big/blob").await?;
     let patched = client.send_stream(Method::PATCH, &location, &[OCTETS], None, content.body()).await?;
@@ -56,7 +56,7 @@ async fn patch(client: &Client, content: &Content) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn pull(client: &Client, content: &Content) -> anyhow::Result<()> {
+async fn pull(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
     let began = Instant::now();
     // Compares the digest of what comes.
     let size_bytes = client.pull_blob("big/blob", &content.digest).await?;
@@ -72,13 +72,13 @@ fn rate(mib: u64, began: Instant) -> String {
 
 /// Bytes that are made when they are needed: one random MiB, each time with its number in front.
 #[derive(Clone, Debug)]
-struct Content {
+struct GeneratedBlob {
     block: Bytes,
     mib: u64,
     digest: String,
 }
 
-impl Content {
+impl GeneratedBlob {
     async fn new(seed: u64, mib: u64) -> anyhow::Result<Self> {
         let block = random_bytes(&mut random(seed, 6, 0), 1 << 20);
         let mut content = Self { block, mib, digest: String::new() };

@@ -46,7 +46,7 @@ pub async fn garbage(pushes: usize, kills: bool, seed: u64) -> anyhow::Result<()
 
 /// What became of the pushes.
 #[derive(Default)]
-struct Tally {
+struct PushOutcomes {
     next: AtomicUsize,
     told: AtomicUsize,
     skipped: AtomicUsize,
@@ -62,7 +62,7 @@ async fn run(cluster: &Cluster, pushes: usize, kills: bool, seed: u64) -> anyhow
     let mut source = random(seed, 9, 0);
     // Half of them lie in the log, half are files.
     let layers: Vec<Bytes> = (0..LAYERS).map(|number| random_bytes(&mut source, 900 + 20_000 * (number % 2))).collect();
-    let (tally, done) = (Tally::default(), AtomicBool::new(false));
+    let (tally, done) = (PushOutcomes::default(), AtomicBool::new(false));
     let workers = (0..WORKERS).map(|worker| {
         let client = cluster.client().starting_at(worker);
         let random = random(seed, 9, 1 + worker as u64);
@@ -111,7 +111,7 @@ struct Worker<'a> {
     client: Client,
     random: StdRng,
     layers: &'a [Bytes],
-    tally: &'a Tally,
+    tally: &'a PushOutcomes,
     /// Nodes are killed: a push may fail.
     faults: bool,
 }

@@ -79,13 +79,13 @@ async fn refused(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Small images are pushed to all nodes in turn for as long as this lives; none may fail.
-struct Load {
+struct SteadyPushes {
     ends: Arc<AtomicBool>,
     pushed: Arc<AtomicU64>,
     task: tokio::task::JoinHandle<Result<()>>,
 }
 
-impl Load {
+impl SteadyPushes {
     fn start(cluster: &Cluster, repository: &'static str) -> Self {
         let clients = each(cluster);
         let (ends, pushed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -143,7 +143,7 @@ async fn rotated(cluster: &mut Cluster) -> Result<()> {
     let (old_line, authority) = old.split_once('\n').context("a line")?;
     let new = new_secret(&binary()?)?;
     let new_line = new.lines().next().context("a line")?;
-    let load = Load::start(cluster, "rotated/app");
+    let load = SteadyPushes::start(cluster, "rotated/app");
     change_secret(cluster, &format!("{old}{new_line}\n")).await?;
     change_secret(cluster, &format!("{new_line}\n{old_line}\n{authority}")).await?;
     change_secret(cluster, &format!("{new_line}\n{authority}")).await?;

@@ -16,17 +16,20 @@ use flotilla_storage::{Algorithm, Digest};
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use reqwest::{Method, StatusCode};
 
+use super::layout::{
+    BLOB, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, INDEX, Index, OCI_INDEX, PART, PUSHED,
+    REFERENCE, REVISION,
+};
+use super::listing::{AWAY_MAX, list_images};
 use super::prune::Prune;
 use super::store::Archive;
 use super::verify::Verify;
-use super::{
-    AWAY_MAX, BLOB, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, Failure, INDEX, Index, Node,
-    OCI_INDEX, PART, PUSHED, REFERENCE, REVISION,
-};
 use crate::api::images::{ImageManifest, TagOfImage};
 use crate::api::status::ClusterStatus;
-use crate::cli::counted;
-use crate::cli::{api, complain, documents, say};
+use crate::cli::api::{self, Failure, Node};
+use crate::cli::documents;
+use crate::cli::input;
+use crate::cli::output::{complain, counted, say};
 use crate::timestamp::{now, rfc3339};
 
 /// The exit status if the registry has lost a part of its images. The Helm chart does not repeat such an export.
@@ -73,7 +76,7 @@ pub(in crate::cli) struct Export {
     archive: Option<String>,
 
     /// Leave out blobs and manifests that already existed at this revision, for a site that has them
-    #[arg(long, value_name = "REVISION", value_parser = crate::cli::revision)]
+    #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     since: Option<u64>,
 
     /// Only include repositories that match this glob, such as team/**
@@ -169,7 +172,7 @@ impl Export {
                 None => {}
             }
             ensure!(
-                self.since.is_none() || super::has_images_elsewhere(&archive).await?,
+                self.since.is_none() || has_images_elsewhere(&archive).await?,
                 "{archive} has exports already: run this without --since, which only writes what is new, too"
             );
             let part =
@@ -271,7 +274,7 @@ impl Export {
         elsewhere: &HashSet<String>,
     ) -> anyhow::Result<Listing> {
         let (mut listing, mut tags, mut found) = (Listing::default(), Vec::new(), HashMap::new());
-        super::list_images(&self.node, revision, &self.repository, false, async |page| {
+        list_images(&self.node, revision, &self.repository, false, async |page| {
             listing.revision = page.revision;
             tags.extend(page.tags);
             let mut contents = Vec::new();
@@ -456,4 +459,15 @@ impl Export {
 
 fn named(manifest: &Descriptor, name: String) -> Descriptor {
     Descriptor { annotations: [(REFERENCE.into(), name)].into(), ..manifest.clone() }
+}
+
+/// Whether the archive was begun with --since, so that it only lists some images.
+async fn has_images_elsewhere(archive: &Archive) -> anyhow::Result<bool> {
+    for export in archive.list(EXPORTS).await? {
+        let index: Index = archive.get(export.location.as_ref()).await?;
+        if index.annotations.get(PART).is_some_and(|part| part == ELSEWHERE) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

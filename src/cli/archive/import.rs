@@ -1,14 +1,15 @@
 //! `flotilla import`: pushes the images of an archive or of another registry.
 
+mod options;
+mod provider;
 mod tags;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::path::PathBuf;
+use std::fmt;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
@@ -18,72 +19,31 @@ use flotilla_raft::rules::glob;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use futures::future::LocalBoxFuture;
-use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
+use super::layout::{BLOB, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
+use super::listing::list_images;
 use super::missing::Missing;
 use super::other_registry::{OtherRegistry, REFERRERS_MAX};
 use super::store::Archive;
-use super::{BLOB, DOCUMENTS, Descriptor, Destination, EXPORTS, Failure, INDEX, Index, Node, REVISION};
 use crate::api::images::ImageManifest;
 use crate::api::status::{Blobs, ClusterStatus};
-use crate::cli::api::{self, GaveUp};
-use crate::cli::counted;
-use crate::cli::{complain, say};
+use crate::cli::api::{self, Failure, GaveUp};
+use crate::cli::output::{complain, counted, say};
 use crate::oci::manifest_document::{ManifestDocument, is_index};
+use provider::Provider;
 use tags::Changed;
+
+pub(in crate::cli) use options::Import;
 
 /// How many images are pushed at a time.
 const PUSHES: usize = 8;
 
 /// How often a long import reports its progress.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-
-/// Push the images of an archive, of any other OCI image layout, or of another registry.
-///
-/// Only what is missing is pushed, so an interrupted import continues. A tag that exists is only changed if it points
-/// at an image from an earlier export in the archive. All others are reported as conflicts, and the exit status is 1.
-/// Nothing is deleted.
-#[derive(Debug, clap::Args)]
-pub(in crate::cli) struct Import {
-    /// A directory, s3://BUCKET/PREFIX, or the URL of a registry
-    #[arg(value_name = "SOURCE")]
-    archive: String,
-
-    /// Only import repositories that match this glob, such as team/**
-    #[arg(long, value_name = "GLOB", default_value = "**", conflicts_with = "into")]
-    repository: String,
-
-    /// For another registry, a file with credentials in the form of docker's config.json
-    #[arg(long, value_name = "FILE")]
-    credentials: Option<PathBuf>,
-
-    /// Import the export with this revision; default: the newest one
-    #[arg(long, value_name = "REVISION")]
-    revision: Option<u64>,
-
-    /// Import into this repository. Required if the names in the archive are only tags
-    #[arg(long, value_name = "REPOSITORY")]
-    into: Option<RepositoryName>,
-
-    /// Also change tags that point at other images
-    #[arg(long)]
-    overwrite: bool,
-
-    /// Do not change any tag that exists, for example to bring back lost blobs
-    #[arg(long, conflicts_with = "overwrite")]
-    keep_tags: bool,
-
-    /// Also apply the users, access rules, policies and settings in the archive
-    #[arg(long)]
-    everything: bool,
-
-    #[command(flatten)]
-    node: Node,
-}
 
 /// What the registry has, and what has been pushed since.
 #[derive(Default)]
@@ -93,70 +53,14 @@ struct Present {
     suspect: HashSet<(RepositoryName, Digest)>,
 }
 
-/// Where the images come from.
-enum Provider {
-    /// An archive, with the digests of its blobs.
-    Archive(Archive, HashSet<Digest>),
-    Registry(Box<OtherRegistry>),
-}
-
-impl Provider {
-    /// Whether it has a manifest.
-    async fn has(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
-        match self {
-            Self::Archive(_, blobs) => Ok(blobs.contains(digest)),
-            Self::Registry(registry) => registry.has(repository, digest).await,
-        }
-    }
-
-    /// Whether it should have a blob.
-    fn may_have(&self, digest: &Digest) -> bool {
-        match self {
-            Self::Archive(_, blobs) => blobs.contains(digest),
-            Self::Registry(_) => true,
-        }
-    }
-
-    async fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<Bytes> {
-        match self {
-            Self::Archive(archive, _) => archive.manifest(digest).await,
-            Self::Registry(registry) => registry.manifest(repository, digest).await,
-        }
-    }
-
-    async fn blob(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<Option<BoxStream<'static, io::Result<Bytes>>>, Failure> {
-        match self {
-            Self::Archive(_, blobs) if !blobs.contains(digest) => Ok(None),
-            Self::Archive(archive, _) => {
-                let bytes = archive.blob(digest).await.map_err(Failure::Temporary)?;
-                Ok(Some(bytes.map_err(io::Error::other).boxed()))
-            }
-            Self::Registry(registry) => registry.blob(repository, digest).await.map_err(Failure::Final),
-        }
-    }
-}
-
-impl fmt::Display for Provider {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Archive(archive, _) => archive.fmt(out),
-            Self::Registry(registry) => registry.fmt(out),
-        }
-    }
-}
-
 /// What an import needs to know about its source.
-struct Source {
+struct ImportSource {
     provider: Provider,
     media_types: Mutex<HashMap<Digest, String>>,
     missing: Missing,
 }
 
-impl Source {
+impl ImportSource {
     fn media_type(&self, digest: &Digest) -> Option<String> {
         self.media_types.lock().get(digest).cloned()
     }
@@ -254,7 +158,7 @@ impl Import {
         );
 
         let media_types = images.iter().map(|(_, image)| (image.digest, image.media_type.clone())).collect();
-        let source = Source { provider, media_types: Mutex::new(media_types), missing: missing.clone() };
+        let source = ImportSource { provider, media_types: Mutex::new(media_types), missing: missing.clone() };
         let before = registry.manifests.lock().len();
         let failed = self.copy_all(&source, &registry, &images).await;
         let pushed = registry.manifests.lock().len() - before;
@@ -273,7 +177,7 @@ impl Import {
     async fn present(&self, needs_indexes: bool) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
         let (mut registry, mut indexes) = (Present::default(), HashMap::new());
         let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
-        super::list_images(&self.node, None, pattern, false, async |page| {
+        list_images(&self.node, None, pattern, false, async |page| {
             for ImageManifest { repository, digest, media_type, content, .. } in page.manifests {
                 if let Some(index) = content.as_ref().filter(|_| needs_indexes && is_index(&media_type)) {
                     indexes.insert(digest, STANDARD.decode(index)?.into());
@@ -298,7 +202,7 @@ impl Import {
     /// Copies images, unless the registry has them. Returns those that are not complete.
     async fn copy_all(
         &self,
-        source: &Source,
+        source: &ImportSource,
         registry: &Present,
         images: &[(Destination, Descriptor)],
     ) -> HashSet<(RepositoryName, Digest)> {
@@ -332,7 +236,7 @@ impl Import {
     /// With the context [`GaveUp`] if the reason also concerns all others.
     async fn copy(
         &self,
-        source: &Source,
+        source: &ImportSource,
         registry: &Present,
         repository: &RepositoryName,
         digest: Digest,
@@ -412,7 +316,7 @@ impl Import {
     /// Pushes a manifest with everything that it names, unless the registry has it.
     fn push<'a>(
         &'a self,
-        source: &'a Source,
+        source: &'a ImportSource,
         registry: &'a Present,
         repository: RepositoryName,
         digest: Digest,
@@ -471,7 +375,12 @@ impl Import {
 
     /// Uploads a blob, unless the registry has it. Does nothing if the source does not have it either: the registry decides
     /// whether it accepts the manifest without it.
-    async fn push_blob(&self, source: &Source, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<()> {
+    async fn push_blob(
+        &self,
+        source: &ImportSource,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> anyhow::Result<()> {
         let start = format!("/v2/{repository}/blobs/uploads/?mount={digest}");
         api::patiently(async || {
             let started = self.request(Method::POST, &start, |request| request).await?;

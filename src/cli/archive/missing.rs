@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use parking_lot::Mutex;
 
 use crate::cli::api::GaveUp;
-use crate::cli::{complain, counted};
+use crate::cli::output::{complain, counted};
 
 /// Collects what could not be copied. Clones share it.
 ///

@@ -18,9 +18,9 @@ use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderMap, LINK};
 use reqwest::{Method, Response};
 use serde::Deserialize;
 
+use super::layout::{Descriptor, REFERENCE};
 use super::missing::Missing;
-use super::{Descriptor, Failure, REFERENCE};
-use crate::cli::api::{self, GaveUp, PATIENCE};
+use crate::cli::api::{self, Failure, GaveUp, PATIENCE};
 use crate::documents::upstreams::{Upstream, registry_url};
 use crate::http::DOCKER_CONTENT_DIGEST;
 use crate::oci::manifest_document::is_index;

@@ -9,10 +9,9 @@ use flotilla_storage::Digest;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::ObjectMeta;
 
+use super::layout::{BLOB, DOCUMENTS, EXPORTS, INDEX, Index, PART};
 use super::store::Archive;
-use super::{BLOB, DOCUMENTS, EXPORTS, INDEX, Index, PART};
-use crate::cli::counted;
-use crate::cli::say;
+use crate::cli::output::{counted, say};
 use crate::oci::manifest_document::ManifestDocument;
 use crate::timestamp::now;
 

@@ -25,7 +25,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 
-use super::{EXPORTS, Failure, INDEX};
+use super::layout::{EXPORTS, INDEX};
+use crate::cli::api::Failure;
 
 /// Blobs up to this size, in bytes, are written in one request, and larger ones in parts of at least this size.
 const PART_BYTES: u64 = 8 << 20;

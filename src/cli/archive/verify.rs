@@ -7,11 +7,10 @@ use anyhow::anyhow;
 use flotilla_storage::{Digest, Hasher};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::layout::{ELSEWHERE, EXPORTS, INDEX, Index, PART};
 use super::prune::needed;
 use super::store::Archive;
-use super::{ELSEWHERE, EXPORTS, INDEX, Index, PART};
-use crate::cli::counted;
-use crate::cli::{complain, say};
+use crate::cli::output::{complain, counted, say};
 
 /// How many blobs are read at a time.
 const READS: usize = 4;

@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-use super::fleet::Fleet;
+use super::action::{NodeAction, command};
+use super::fleet::{Fleet, READY_WITHIN};
+use super::home;
 use super::process::Node;
-use super::{READY_WITHIN, home};
-use crate::cli::{complain, program, say};
+use crate::cli::output::{complain, say};
 use crate::timestamp::duration;
 
 const MAX_LINE_BYTES: u64 = 64 * 1024;
@@ -23,55 +24,36 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 /// Can be used instead of a name, for the current leader.
 const LEADER: &str = "leader";
 
-/// The actions on a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Action {
-    /// Stop it gracefully (SIGTERM)
-    Stop,
-    /// Kill it (SIGKILL), like a crash
-    Kill,
-    /// Freeze it (SIGSTOP), like a machine that hangs
-    Pause,
-    /// Resume a paused node (SIGCONT)
-    Resume,
-    /// Start a stopped node
-    Start,
-    /// Delete the data of a stopped node, like a lost disk. When it is started again, it joins as a new node
-    Wipe,
-}
-
 #[derive(Debug, Serialize, Deserialize)]
-struct Request {
-    action: Action,
+struct ControlRequest {
+    action: NodeAction,
     node: String,
     /// After this time in milliseconds, the action is undone.
     undo_after_ms: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Answer {
+struct ControlResponse {
     ok: bool,
     message: String,
 }
 
-/// The command line for an action on a node.
-pub(super) fn command(dir: &Path, action: Action, name: &str) -> String {
-    let action = format!("{action:?}").to_lowercase();
-    format!("{} dev node {action} {name} --data-dir {}", program(), dir.display())
-}
-
 /// Sends a request to the supervisor of a directory and prints the response. With `undo_after`, this waits until the
 /// node is running again.
-pub(super) async fn ask(dir: &Path, action: Action, node: &str, undo_after: Option<Duration>) -> anyhow::Result<()> {
+pub(super) async fn ask(
+    dir: &Path,
+    action: NodeAction,
+    node: &str,
+    undo_after: Option<Duration>,
+) -> anyhow::Result<()> {
     let mut stream = BufReader::new(home::connect(dir).await?);
     let undo_after_ms = undo_after.and_then(|after| u64::try_from(after.as_millis()).ok());
-    let request = Request { action, node: node.to_owned(), undo_after_ms };
+    let request = ControlRequest { action, node: node.to_owned(), undo_after_ms };
     stream.write_all(line(&request)?.as_bytes()).await?;
     let limit = ANSWER_WITHIN + undo_after.unwrap_or_default();
     let answer = tokio::time::timeout(limit, read_line(&mut stream)).await;
     let answer = answer.context("`flotilla dev` does not answer: is it paused?")?;
-    let answer: Answer = serde_json::from_str(&answer?).context("`flotilla dev` exited before it answered")?;
+    let answer: ControlResponse = serde_json::from_str(&answer?).context("`flotilla dev` exited before it answered")?;
     if !answer.ok {
         bail!("{}", answer.message);
     }
@@ -102,19 +84,19 @@ async fn answer(stream: UnixStream, fleet: &Fleet) -> anyhow::Result<()> {
         // The client disconnected, or only checked whether the supervisor is running.
         return Ok(());
     }
-    let done = match serde_json::from_str::<Request>(&asked) {
+    let done = match serde_json::from_str::<ControlRequest>(&asked) {
         Ok(request) => perform(fleet, &request).await,
         Err(error) => Err(anyhow::Error::new(error).context("cannot parse the request")),
     };
     let answer = match done {
-        Ok(message) => Answer { ok: true, message },
-        Err(error) => Answer { ok: false, message: format!("{error:#}") },
+        Ok(message) => ControlResponse { ok: true, message },
+        Err(error) => ControlResponse { ok: false, message: format!("{error:#}") },
     };
     say(&answer.message);
     Ok(stream.write_all(line(&answer)?.as_bytes()).await?)
 }
 
-async fn perform(fleet: &Fleet, request: &Request) -> anyhow::Result<String> {
+async fn perform(fleet: &Fleet, request: &ControlRequest) -> anyhow::Result<String> {
     let leader = match request.node == LEADER {
         true => Some(fleet.status().await.and_then(|status| status.leader).context("there is no leader now")?.name),
         false => None,
@@ -126,7 +108,7 @@ async fn perform(fleet: &Fleet, request: &Request) -> anyhow::Result<String> {
     say(&said);
     tokio::time::sleep(Duration::from_millis(after_ms)).await;
     match request.action {
-        Action::Pause => {
+        NodeAction::Pause => {
             node.signal(Signal::CONT)?;
             Ok(format!("{} was paused for {} and is running again", node.name, shown(after_ms)))
         }
@@ -134,34 +116,34 @@ async fn perform(fleet: &Fleet, request: &Request) -> anyhow::Result<String> {
     }
 }
 
-async fn act(fleet: &Fleet, node: &Arc<Node>, request: &Request) -> anyhow::Result<String> {
+async fn act(fleet: &Fleet, node: &Arc<Node>, request: &ControlRequest) -> anyhow::Result<String> {
     let again = |action| match request.undo_after_ms {
         Some(after_ms) => format!("It will be running again in {}.", shown(after_ms)),
         None => {
-            let what = if matches!(action, Action::Resume) { "Resume it" } else { "Start it again" };
+            let what = if matches!(action, NodeAction::Resume) { "Resume it" } else { "Start it again" };
             format!("{what}: {}", command(&fleet.home.dir, action, &node.name))
         }
     };
     match request.action {
-        Action::Stop | Action::Kill => {
+        NodeAction::Stop | NodeAction::Kill => {
             let (done, end) = match request.action {
-                Action::Stop => ("stopped", node.stop().await?),
+                NodeAction::Stop => ("stopped", node.stop().await?),
                 _ => ("killed", node.kill().await?),
             };
-            Ok(format!("{} {done} ({end}). {}{}", node.name, fleet.outlook(), again(Action::Start)))
+            Ok(format!("{} {done} ({end}). {}{}", node.name, fleet.outlook(), again(NodeAction::Start)))
         }
-        Action::Pause => {
+        NodeAction::Pause => {
             node.signal(Signal::STOP)?;
-            Ok(format!("{} paused. {}{}", node.name, fleet.outlook(), again(Action::Resume)))
+            Ok(format!("{} paused. {}{}", node.name, fleet.outlook(), again(NodeAction::Resume)))
         }
-        Action::Resume => {
+        NodeAction::Resume => {
             node.signal(Signal::CONT)?;
             Ok(format!("{} is running again", node.name))
         }
-        Action::Start => fleet.start(node, READY_WITHIN).await,
-        Action::Wipe => {
+        NodeAction::Start => fleet.start(node, READY_WITHIN).await,
+        NodeAction::Wipe => {
             node.wipe().await?;
-            Ok(format!("Deleted the data of {}. {}", node.name, again(Action::Start)))
+            Ok(format!("Deleted the data of {}. {}", node.name, again(NodeAction::Start)))
         }
     }
 }

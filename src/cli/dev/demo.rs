@@ -4,8 +4,8 @@ use anyhow::Context as _;
 
 use super::home::DescribedNode;
 use crate::cli::api::Node;
-use crate::cli::registry_client::{Place, Pull, RegistryClient, Trouble};
-use crate::cli::test_image::Image;
+use crate::cli::registry_client::{NamedUrl, Pull, RegistryClient, TagName, Trouble};
+use crate::cli::test_image::TestImage;
 
 /// The name of the image.
 pub(super) const REPOSITORY: &str = "flotilla/demo";
@@ -13,11 +13,12 @@ pub(super) const TAG: &str = "latest";
 
 /// Pushes the image to the first node and pulls it by tag from each of the others. Returns a summary.
 pub(super) async fn run(nodes: Vec<DescribedNode>) -> anyhow::Result<String> {
+    let nodes = nodes.into_iter().map(|node| NamedUrl { name: node.name, url: node.url }).collect();
     // The demo only runs if nobody has to log in.
     let registry = RegistryClient::new(nodes, &Node::default())?;
     let (first, others) = registry.nodes().split_first().context("there are no nodes")?;
-    let image = Image::with_layer(layer()?.into());
-    let place = Place { repository: REPOSITORY.to_owned(), tag: TAG.to_owned() };
+    let image = TestImage::with_layer(layer()?.into());
+    let place = TagName { repository: REPOSITORY.to_owned(), tag: TAG.to_owned() };
     let failed = |Trouble { reason, .. }| anyhow::anyhow!(reason);
     registry.only(0).push(0, &place, &image).await.map_err(failed)?;
     let pull = Pull { repository: REPOSITORY, reference: TAG, digest: &image.digest, blobs: &image.blobs() };

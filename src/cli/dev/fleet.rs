@@ -8,14 +8,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use parking_lot::Mutex;
 
-use super::control::{self, Action};
+use super::action::{self, NodeAction};
 use super::home::{DescribedNode, Description, Home};
 use super::process::{Node, is_free};
 use crate::api::status::ClusterStatus;
-use crate::cli::{self, complain};
+use crate::cli;
+use crate::cli::output::{complain, say};
 
 /// How long a node may take to report the state of the cluster.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long the nodes may take to form a cluster.
+pub(super) const READY_WITHIN: Duration = Duration::from_secs(60);
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
@@ -96,7 +100,7 @@ impl Fleet {
         tokio::spawn(async move {
             let end = node.ended().await;
             if !node.is_expected_to_end() {
-                let start = control::command(&dir, Action::Start, &node.name);
+                let start = action::command(&dir, NodeAction::Start, &node.name);
                 complain(format_args!(
                     "{} exited ({end}). Its log: {}. Start it again, after `dev node wipe` if it was removed from the cluster: {start}",
                     node.name,
@@ -200,7 +204,7 @@ impl Fleet {
         order.sort_by_key(|node| Some(&node.name) == leader.as_ref());
         for node in order {
             match node.stop().await {
-                Ok(end) => super::say(format_args!("{} stopped ({end})", node.name)),
+                Ok(end) => say(format_args!("{} stopped ({end})", node.name)),
                 Err(error) => complain(format_args!("{error:#}")),
             }
         }

@@ -10,8 +10,11 @@ use flotilla_storage::durable_file;
 use serde::{Deserialize, Serialize};
 use tokio::net::{UnixListener, UnixStream};
 
-use super::{DEFAULT_NODES, DEFAULT_PORT};
+use crate::cli::output::complain;
 use crate::peers;
+
+const DEFAULT_NODES: u16 = 3;
+const DEFAULT_PORT: u16 = 5000;
 
 const MARKER: &str = "flotilla-dev.toml";
 const LOCK: &str = "dev.lock";
@@ -84,7 +87,7 @@ impl Home {
             if let Err(error) = fs::remove_file(&path)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                super::super::complain(format_args!("cannot remove {}: {error}", path.display()));
+                complain(format_args!("cannot remove {}: {error}", path.display()));
             }
         }
     }
@@ -126,18 +129,18 @@ pub(super) struct Description {
 
 /// A node in dev.json.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::cli) struct DescribedNode {
+pub(super) struct DescribedNode {
     /// Its name, such as n1.
-    pub(in crate::cli) name: String,
+    pub(super) name: String,
     /// Its node id, if it is known.
-    pub(in crate::cli) id: Option<String>,
+    pub(super) id: Option<String>,
     /// Its process id while it is running.
-    pub(in crate::cli) pid: Option<i32>,
+    pub(super) pid: Option<i32>,
     /// The URL for clients.
-    pub(in crate::cli) url: String,
+    pub(super) url: String,
     /// The URL for other nodes.
-    pub(in crate::cli) peer_url: String,
-    pub(in crate::cli) data_dir: PathBuf,
+    pub(super) peer_url: String,
+    pub(super) data_dir: PathBuf,
 }
 
 /// Connects to the supervisor of a directory.

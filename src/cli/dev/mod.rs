@@ -4,6 +4,7 @@
 //! and pulls a small image to show that they are one registry, reports nodes that die, and stops all of them at the
 //! end. It never restarts a node by itself, because its purpose is to show what a dead node means.
 
+mod action;
 mod control;
 mod demo;
 mod fleet;
@@ -19,20 +20,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::control::Action;
-use self::fleet::Fleet;
-pub(super) use self::home::DescribedNode;
+use self::action::NodeAction;
+use self::fleet::{Fleet, READY_WITHIN};
 use self::home::Home;
-use super::{output_closed, program, say};
-
-/// How long the nodes may take to form a cluster.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+use super::output::{output_closed, program, say};
 
 /// The maximum of `--for`.
 const AWAY_MAX: Duration = Duration::from_secs(300);
-
-const DEFAULT_NODES: u16 = 3;
-const DEFAULT_PORT: u16 = 5000;
 
 /// Run a test cluster on this machine until Ctrl-C or SIGTERM, or until its output is closed.
 ///
@@ -45,7 +39,7 @@ pub(super) struct Dev {
     start: Start,
 
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<DevCommand>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -60,7 +54,7 @@ struct Start {
     port: Option<u16>,
 
     #[command(flatten)]
-    place: Place,
+    directory: ClusterDirectory,
 
     /// Do not push and pull a demo image
     #[arg(long)]
@@ -73,14 +67,14 @@ struct Start {
 
 /// The directory of the cluster.
 #[derive(Debug, clap::Args)]
-pub(super) struct Place {
+struct ClusterDirectory {
     /// Directory of the cluster, with the data and the log of each node, and dev.json, which describes the nodes
     #[arg(long, value_name = "DIR", default_value = ".flotilla")]
-    pub(super) data_dir: PathBuf,
+    data_dir: PathBuf,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum DevCommand {
     Node(NodeCommand),
 }
 
@@ -88,7 +82,7 @@ enum Command {
 #[derive(Debug, clap::Args)]
 struct NodeCommand {
     /// The action
-    action: Action,
+    action: NodeAction,
 
     /// The name of the node, such as n2, or `leader`
     name: String,
@@ -98,7 +92,7 @@ struct NodeCommand {
     undo_after: Option<Duration>,
 
     #[command(flatten)]
-    place: Place,
+    directory: ClusterDirectory,
 }
 
 impl Dev {
@@ -107,7 +101,7 @@ impl Dev {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             match self.command {
-                Some(Command::Node(node)) => node.run().await,
+                Some(DevCommand::Node(node)) => node.run().await,
                 None => self.start.run().await,
             }
         })?;
@@ -117,9 +111,9 @@ impl Dev {
 
 impl NodeCommand {
     async fn run(self) -> anyhow::Result<()> {
-        let can_be_undone = matches!(self.action, Action::Stop | Action::Kill | Action::Pause);
+        let can_be_undone = matches!(self.action, NodeAction::Stop | NodeAction::Kill | NodeAction::Pause);
         ensure!(self.undo_after.is_none() || can_be_undone, "--for can only be used with stop, kill and pause");
-        control::ask(&self.place.data_dir, self.action, &self.name, self.undo_after).await
+        control::ask(&self.directory.data_dir, self.action, &self.name, self.undo_after).await
     }
 }
 
@@ -131,7 +125,7 @@ fn away(text: &str) -> anyhow::Result<Duration> {
 
 impl Start {
     async fn run(self) -> anyhow::Result<()> {
-        let home = Home::open(&self.place.data_dir, self.nodes, self.port)?;
+        let home = Home::open(&self.directory.data_dir, self.nodes, self.port)?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut told_to_stop = async || {
@@ -206,6 +200,6 @@ async fn introduce(fleet: &Fleet, with_demo: bool) {
     say(format_args!("  skopeo inspect --tls-verify=false docker://{first}/{image}"));
     say(format_args!("  curl {}/v2/{repository}/tags/list", last.url));
     say(format_args!("  {} cluster status --url {}", program(), fleet.nodes[0].url));
-    say(format_args!("  {}", control::command(&fleet.home.dir, Action::Kill, &last.name)));
+    say(format_args!("  {}", action::command(&fleet.home.dir, NodeAction::Kill, &last.name)));
     say("Press Ctrl-C to stop all nodes. Their data is kept.");
 }

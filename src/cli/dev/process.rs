@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::watch;
 
 use super::parent_death;
-use crate::cli::complain;
+use crate::cli::output::complain;
 
 /// How long a node may take to stop. It finishes requests in progress first.
 const STOP_WITHIN: Duration = Duration::from_secs(25);

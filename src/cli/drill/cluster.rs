@@ -8,8 +8,7 @@ use tokio::time::timeout;
 
 use crate::api::status::{ClusterStatus, Role, Verdict};
 use crate::cli::api::Node;
-use crate::cli::dev::DescribedNode;
-use crate::cli::registry_client::RegistryClient;
+use crate::cli::registry_client::{NamedUrl, RegistryClient};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -28,11 +27,8 @@ impl Observer {
     /// No node answers, or the user may not see the state of the cluster.
     pub(super) async fn new(named: &Node) -> anyhow::Result<Self> {
         let (status, _): (ClusterStatus, _) = named.get("/api/v1/cluster").await?;
-        let node = |name: &str, url: &str| DescribedNode {
-            name: name.to_owned(),
-            url: url.trim_end_matches('/').to_owned(),
-            ..DescribedNode::default()
-        };
+        let node =
+            |name: &str, url: &str| NamedUrl { name: name.to_owned(), url: url.trim_end_matches('/').to_owned() };
         let members = status.nodes.iter().map(|member| node(&member.name, &member.url)).collect();
         if let Ok(registry) = RegistryClient::new(members, named) {
             let members = Self { registry };

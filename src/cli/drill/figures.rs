@@ -8,7 +8,7 @@ use crate::cli::registry_client::{Outcome, Trouble};
 
 /// The kinds of operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum OperationKind {
     Push,
     PullByTag,
     PullByDigest,
@@ -17,7 +17,7 @@ pub(super) enum Kind {
     ReadTag,
 }
 
-impl Kind {
+impl OperationKind {
     pub(super) const ALL: [Self; 6] =
         [Self::Push, Self::PullByTag, Self::PullByDigest, Self::List, Self::MoveTag, Self::ReadTag];
 
@@ -57,7 +57,7 @@ pub(super) struct Begun {
 #[derive(Debug)]
 pub(super) struct Figures {
     phase: Phase,
-    tallies: [Tally; Kind::ALL.len()],
+    tallies: [OperationTally; OperationKind::ALL.len()],
     push_gap: GapWatch,
     pull_gap: GapWatch,
     troubles: Vec<TroubleSeen>,
@@ -66,7 +66,7 @@ pub(super) struct Figures {
 
 /// The results of all operations of one kind.
 #[derive(Debug, Default)]
-struct Tally {
+struct OperationTally {
     ok: u64,
     failed: u64,
     unknown: u64,
@@ -115,7 +115,7 @@ impl Figures {
     }
 
     /// Records the result of an operation.
-    pub(super) fn end(&mut self, kind: Kind, begun: Begun, result: Result<(), &Trouble>, now: Duration) {
+    pub(super) fn end(&mut self, kind: OperationKind, begun: Begun, result: Result<(), &Trouble>, now: Duration) {
         self.note_calm(kind, result, now);
         let Some(phase) = attributed(begun.phase, self.phase) else { return };
         let tally = &mut self.tallies[kind as usize];
@@ -151,8 +151,8 @@ impl Figures {
     }
 
     /// The number of operations that succeeded, and the number of those that did not.
-    pub(super) fn count(&self, of: impl Fn(Kind) -> bool) -> (u64, u64) {
-        let of = Kind::ALL.iter().filter(|kind| of(**kind)).map(|kind| &self.tallies[*kind as usize]);
+    pub(super) fn count(&self, of: impl Fn(OperationKind) -> bool) -> (u64, u64) {
+        let of = OperationKind::ALL.iter().filter(|kind| of(**kind)).map(|kind| &self.tallies[*kind as usize]);
         of.fold((0, 0), |(ok, not), tally| (ok + tally.ok, not + tally.failed + tally.unknown))
     }
 
@@ -162,8 +162,8 @@ impl Figures {
     }
 
     /// The 99th percentile of successful operations in all phases; `None` if there were none.
-    pub(super) fn p99(&self, of: impl Fn(Kind) -> bool) -> Option<Duration> {
-        let kinds = Kind::ALL.into_iter().filter(|kind| of(*kind));
+    pub(super) fn p99(&self, of: impl Fn(OperationKind) -> bool) -> Option<Duration> {
+        let kinds = OperationKind::ALL.into_iter().filter(|kind| of(*kind));
         let mut all: Vec<_> = kinds.flat_map(|kind| self.tallies[kind as usize].took.concat()).collect();
         all.sort_unstable();
         quantile(&all, 0.99)
@@ -171,7 +171,7 @@ impl Figures {
 
     /// The results for each kind of operation, for the report.
     pub(super) fn operations(&self) -> Vec<Operations> {
-        Kind::ALL.into_iter().map(|kind| self.tallies[kind as usize].shown(kind)).collect()
+        OperationKind::ALL.into_iter().map(|kind| self.tallies[kind as usize].shown(kind)).collect()
     }
 
     /// The first operations that did not succeed.
@@ -179,18 +179,18 @@ impl Figures {
         self.troubles.clone()
     }
 
-    fn gap_of(&mut self, kind: Kind) -> Option<&mut GapWatch> {
+    fn gap_of(&mut self, kind: OperationKind) -> Option<&mut GapWatch> {
         match kind {
-            Kind::Push => Some(&mut self.push_gap),
-            Kind::PullByTag | Kind::PullByDigest => Some(&mut self.pull_gap),
-            Kind::List | Kind::MoveTag | Kind::ReadTag => None,
+            OperationKind::Push => Some(&mut self.push_gap),
+            OperationKind::PullByTag | OperationKind::PullByDigest => Some(&mut self.pull_gap),
+            OperationKind::List | OperationKind::MoveTag | OperationKind::ReadTag => None,
         }
     }
 
-    fn note_calm(&mut self, kind: Kind, result: Result<(), &Trouble>, now: Duration) {
+    fn note_calm(&mut self, kind: OperationKind, result: Result<(), &Trouble>, now: Duration) {
         match result {
             Ok(()) => {
-                self.calm.pushes += u64::from(kind == Kind::Push);
+                self.calm.pushes += u64::from(kind == OperationKind::Push);
                 self.calm.pulls += u64::from(kind.is_pull());
             }
             Err(trouble) => {
@@ -204,8 +204,8 @@ impl Figures {
     }
 }
 
-impl Tally {
-    fn shown(&self, kind: Kind) -> Operations {
+impl OperationTally {
+    fn shown(&self, kind: OperationKind) -> Operations {
         let [before, during, after] = self.took.each_ref().map(|took| {
             let mut sorted = took.clone();
             sorted.sort_unstable();
@@ -271,7 +271,7 @@ mod tests {
     fn pushed(figures: &mut Figures, ends: &[u64]) {
         for end in ends {
             let begun = figures.begin(at(end - 10));
-            figures.end(Kind::Push, begun, Ok(()), at(*end));
+            figures.end(OperationKind::Push, begun, Ok(()), at(*end));
         }
     }
 
@@ -308,7 +308,7 @@ mod tests {
             figures.enter(phase, at(0));
             for _ in 0..count {
                 let begun = figures.begin(at(0));
-                figures.end(Kind::Push, begun, Ok(()), at(ms));
+                figures.end(OperationKind::Push, begun, Ok(()), at(ms));
             }
         }
         let push = &figures.operations()[0];
@@ -318,9 +318,9 @@ mod tests {
         assert!(near(before.p50_ms, 10.0) && near(before.p99_ms, 90.0), "{before:?}");
         assert!(near(push.during.as_ref().expect("one").p50_ms, 2_000.0));
         assert_eq!(push.after, None);
-        let p99 = figures.p99(|kind| kind == Kind::Push).expect("some").as_secs_f64() * 1_000.0;
+        let p99 = figures.p99(|kind| kind == OperationKind::Push).expect("some").as_secs_f64() * 1_000.0;
         assert!(near(p99, 90.0), "{p99}");
-        assert_eq!(figures.p99(Kind::is_pull), None);
+        assert_eq!(figures.p99(OperationKind::is_pull), None);
     }
 
     #[test]
@@ -328,17 +328,17 @@ mod tests {
         let mut figures = Figures::new();
         pushed(&mut figures, &[20]);
         let pull = figures.begin(at(20));
-        figures.end(Kind::PullByTag, pull, Ok(()), at(30));
+        figures.end(OperationKind::PullByTag, pull, Ok(()), at(30));
         assert_eq!(figures.calm_for(at(1_000)), at(1_000));
         figures.enter(Phase::Before, at(1_000));
         for outcome in [Outcome::Failed, Outcome::Unknown] {
             let begun = figures.begin(at(1_000));
             let trouble = Trouble { outcome, status: None, reason: "no".to_owned() };
-            figures.end(Kind::PullByDigest, begun, Err(&trouble), at(1_100));
+            figures.end(OperationKind::PullByDigest, begun, Err(&trouble), at(1_100));
         }
         assert_eq!(figures.calm_for(at(5_000)), Duration::ZERO);
         assert_eq!(figures.last_trouble(), Some("pull by digest: no"));
-        assert_eq!(figures.count(Kind::is_pull), (0, 2));
+        assert_eq!(figures.count(OperationKind::is_pull), (0, 2));
         let pulls = &figures.operations()[2];
         assert_eq!((pulls.ok, pulls.failed, pulls.unknown), (0, 1, 1));
         assert_eq!(figures.troubles().len(), 2);

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use rand::Rng;
 
-use crate::cli::registry_client::{Outcome, Place};
-use crate::cli::test_image::Image;
+use crate::cli::registry_client::{Outcome, TagName};
+use crate::cli::test_image::TestImage;
 
 /// More than the load can push in the longest drill. At this limit the drill ends, because it could not check all
 /// pushes.
@@ -14,7 +14,7 @@ pub(super) const MAX_PUSHES: usize = 100_000;
 /// A push whose manifest was stored, or may have been.
 #[derive(Clone, Debug)]
 pub(super) struct Pushed {
-    pub(super) place: Place,
+    pub(super) place: TagName,
     /// The digest of the manifest.
     pub(super) digest: String,
     pub(super) blobs: [String; 2],
@@ -30,7 +30,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Adds a push that has ended.
-    pub(super) fn add(&mut self, place: Place, image: &Image, outcome: Outcome) {
+    pub(super) fn add(&mut self, place: TagName, image: &TestImage, outcome: Outcome) {
         let pushed = Pushed { place, digest: image.digest.clone(), blobs: image.blobs() };
         match outcome {
             Outcome::Ok => self.acknowledged.push(pushed),
@@ -69,8 +69,9 @@ mod tests {
         let mut random = rand::rng();
         assert!(ledger.any(&mut random).is_none());
         for outcome in [Outcome::Failed, Outcome::Unknown, Outcome::Ok] {
-            let place = Place { repository: format!("drill/{outcome:?}").to_lowercase(), tag: format!("{outcome:?}") };
-            ledger.add(place, &Image::random(&mut random), outcome);
+            let place =
+                TagName { repository: format!("drill/{outcome:?}").to_lowercase(), tag: format!("{outcome:?}") };
+            ledger.add(place, &TestImage::random(&mut random), outcome);
         }
         assert_eq!(ledger.any(&mut random).expect("one is acknowledged").place.tag, "Ok");
         assert_eq!(ledger.acknowledged().len(), 1);

@@ -12,11 +12,11 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng as _};
 use tokio::task::JoinSet;
 
-use super::figures::{Figures, Kind, Phase};
+use super::figures::{Figures, OperationKind, Phase};
 use super::ledger::{Ledger, Pushed};
 use super::moving_tag::MovingTag;
-use crate::cli::registry_client::{Outcome, Place, Pull, RegistryClient, Trouble};
-use crate::cli::test_image::{Image, digest};
+use crate::cli::registry_client::{Outcome, Pull, RegistryClient, TagName, Trouble};
+use crate::cli::test_image::{TestImage, digest};
 
 const PUSHERS: usize = 4;
 const PULLERS: usize = 3;
@@ -47,7 +47,7 @@ pub(super) struct Load {
 
 /// One client.
 #[derive(Clone, Copy, Debug)]
-enum Client {
+enum LoadClient {
     Pusher(usize),
     Puller,
     Lister,
@@ -57,10 +57,10 @@ enum Client {
 
 /// What a client does next.
 enum Operation {
-    Push { place: Place, image: Image },
+    Push { place: TagName, image: TestImage },
     Pull { pushed: Pushed, by_tag: bool },
     List { repository: String },
-    MoveTag { image: Image },
+    MoveTag { image: TestImage },
     ReadTag,
 }
 
@@ -137,8 +137,8 @@ impl Rehearsal {
         }
     }
 
-    async fn move_tag(&self, first: usize, image: &Image) -> Result<bool, Trouble> {
-        let place = Place { repository: self.repository(MOVING), tag: MOVING.to_owned() };
+    async fn move_tag(&self, first: usize, image: &TestImage) -> Result<bool, Trouble> {
+        let place = TagName { repository: self.repository(MOVING), tag: MOVING.to_owned() };
         self.tag.lock().sent(image.digest.clone());
         match self.registry.put_manifest(first, &place, image).await {
             // The first version also needs its blobs.
@@ -177,19 +177,19 @@ impl Rehearsal {
 }
 
 impl Operation {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> OperationKind {
         match self {
-            Self::Push { .. } => Kind::Push,
-            Self::Pull { by_tag: true, .. } => Kind::PullByTag,
-            Self::Pull { by_tag: false, .. } => Kind::PullByDigest,
-            Self::List { .. } => Kind::List,
-            Self::MoveTag { .. } => Kind::MoveTag,
-            Self::ReadTag => Kind::ReadTag,
+            Self::Push { .. } => OperationKind::Push,
+            Self::Pull { by_tag: true, .. } => OperationKind::PullByTag,
+            Self::Pull { by_tag: false, .. } => OperationKind::PullByDigest,
+            Self::List { .. } => OperationKind::List,
+            Self::MoveTag { .. } => OperationKind::MoveTag,
+            Self::ReadTag => OperationKind::ReadTag,
         }
     }
 }
 
-impl Client {
+impl LoadClient {
     /// The pause between two operations. It limits how much a drill writes to disks, and the precision of the gaps.
     fn pace(self) -> Duration {
         Duration::from_millis(match self {
@@ -200,12 +200,14 @@ impl Client {
     }
 
     /// The next operation; `None` if there is nothing to do yet.
-    fn plan(self, rehearsal: &Rehearsal, number: usize, base: &Image, random: &mut StdRng) -> Option<Operation> {
+    fn plan(self, rehearsal: &Rehearsal, number: usize, base: &TestImage, random: &mut StdRng) -> Option<Operation> {
         match self {
             Self::Pusher(pusher) => {
-                let place =
-                    Place { repository: rehearsal.repository(format_args!("app-{pusher}")), tag: format!("t{number}") };
-                Some(Operation::Push { place, image: Image::random(random) })
+                let place = TagName {
+                    repository: rehearsal.repository(format_args!("app-{pusher}")),
+                    tag: format!("t{number}"),
+                };
+                Some(Operation::Push { place, image: TestImage::random(random) })
             }
             Self::Puller => {
                 let pushed = rehearsal.ledger.lock().any(random)?;
@@ -222,7 +224,7 @@ impl Client {
 
     async fn work(self, rehearsal: &Rehearsal, over: &AtomicBool) -> anyhow::Result<()> {
         let mut random = StdRng::from_os_rng();
-        let base = Image::random(&mut random);
+        let base = TestImage::random(&mut random);
         let mut number = 0;
         while !over.load(Ordering::Relaxed) {
             if let Some(operation) = self.plan(rehearsal, number, &base, &mut random) {
@@ -241,10 +243,10 @@ impl Load {
     /// Starts the clients.
     pub(super) fn start(rehearsal: &Arc<Rehearsal>) -> Self {
         let (over, mut clients) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
-        let pushers = (0..PUSHERS).map(Client::Pusher);
-        let pullers = std::iter::repeat_n(Client::Puller, PULLERS);
-        let readers = std::iter::repeat_n(Client::Reader, READERS);
-        for client in pushers.chain(pullers).chain(readers).chain([Client::Lister, Client::Mover]) {
+        let pushers = (0..PUSHERS).map(LoadClient::Pusher);
+        let pullers = std::iter::repeat_n(LoadClient::Puller, PULLERS);
+        let readers = std::iter::repeat_n(LoadClient::Reader, READERS);
+        for client in pushers.chain(pullers).chain(readers).chain([LoadClient::Lister, LoadClient::Mover]) {
             let (rehearsal, over) = (Arc::clone(rehearsal), Arc::clone(&over));
             clients.spawn(async move { client.work(&rehearsal, &over).await });
         }
@@ -274,7 +276,7 @@ impl Load {
 }
 
 fn given_up(operation: &Operation) -> Trouble {
-    let changes = matches!(operation.kind(), Kind::Push | Kind::MoveTag);
+    let changes = matches!(operation.kind(), OperationKind::Push | OperationKind::MoveTag);
     let outcome = if changes { Outcome::Unknown } else { Outcome::Failed };
     Trouble { outcome, status: None, reason: format!("did not finish within {} s", OPERATION_WITHIN.as_secs()) }
 }

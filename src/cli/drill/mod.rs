@@ -22,7 +22,7 @@ use anyhow::{Context as _, bail, ensure};
 
 use self::objectives::Objective;
 use super::api::Node;
-use super::{complain, say};
+use super::output::{complain, say};
 
 /// Exit status if the drill could not be run.
 const EXIT_NOT_RUN: u8 = 2;

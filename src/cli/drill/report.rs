@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::cli::output::table;
 use crate::timestamp::duration;
 
 /// The maximum number of examples for each kind of problem.
@@ -126,8 +127,7 @@ impl fmt::Display for Report {
             let verdict = if *met { "met" } else { "NOT MET" };
             writeln!(out, "  {name}: {value} (limit {}), {verdict}", amount(*limit))?;
         }
-        let mut table =
-            crate::cli::table(["operation", "ok", "failed", "unknown", "p50/p99 before", "during", "after"]);
+        let mut table = table(["operation", "ok", "failed", "unknown", "p50/p99 before", "during", "after"]);
         for Operations { kind, ok, failed, unknown, before, during, after } in &self.operations {
             let [before, during, after] = [before, during, after].map(|latency| {
                 latency

@@ -13,13 +13,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Observer;
-use super::figures::{Kind, Phase};
+use super::figures::{OperationKind, Phase};
 use super::load::{Load, Rehearsal};
 use super::objectives::{Measured, Objective};
 use super::read_back::{delete_all, read_back};
 use super::report::{ReadBack, Report};
 use crate::cli::api::{Node, accepted};
-use crate::cli::complain;
+use crate::cli::output::complain;
 
 /// How long to wait for the answer whether the user may run a drill.
 const PERMITTED_WITHIN: Duration = Duration::from_secs(3);
@@ -194,9 +194,9 @@ fn report(
         pull_gap_ms: without_pull.longest_ms,
         lost: read_back.lost,
         stale: tag_reads.stale,
-        push_p99: figures.p99(|kind| kind == Kind::Push),
-        pull_p99: figures.p99(Kind::is_pull),
-        failed_pulls: figures.count(Kind::is_pull).1,
+        push_p99: figures.p99(|kind| kind == OperationKind::Push),
+        pull_p99: figures.p99(OperationKind::is_pull),
+        failed_pulls: figures.count(OperationKind::is_pull).1,
     };
     let objectives: Vec<_> = order.objectives.iter().map(|objective| objective.judge(&measured)).collect();
     Report {

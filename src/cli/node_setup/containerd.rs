@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use toml::{Table, Value};
 
-use super::below;
-
 /// Its configuration files: k3s and RKE2 run a containerd of their own.
 const FILES: [&str; 3] = [
     "/var/lib/rancher/k3s/agent/etc/containerd/config.toml",
@@ -116,6 +114,11 @@ fn matching(root: &Path, pattern: &Path) -> Vec<PathBuf> {
     let mut names: Vec<_> = names.filter(|name| name.starts_with(begin) && name.ends_with(end)).collect();
     names.sort_unstable();
     names.iter().map(|name| directory.join(name)).collect()
+}
+
+/// Where an absolute path of the machine is, seen from here.
+pub(super) fn below(root: &Path, path: &Path) -> PathBuf {
+    root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ mod files;
 
 use std::fmt::Write as _;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -15,8 +15,9 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
+use super::output::say;
 use crate::pem;
-use containerd::Containerd;
+use containerd::{Containerd, below};
 use files::Setup;
 
 /// How often `--watch` looks for changes.
@@ -71,7 +72,7 @@ impl NodeSetup {
             super::api::run(self.follow())?;
         } else {
             let done = super::api::run(self.set_up())?;
-            super::say(done);
+            say(done);
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -114,7 +115,7 @@ impl NodeSetup {
                 }
                 let directory = directory.join(registry);
                 if files::remove(&below(&self.root, &directory))? {
-                    super::say(format_args!("deleted {}", directory.display()));
+                    say(format_args!("deleted {}", directory.display()));
                 }
             }
         }
@@ -132,7 +133,7 @@ impl NodeSetup {
             };
             let now = now.unwrap_or_else(|error| format!("{error:#}; retrying"));
             if now != told {
-                super::say(&now);
+                say(&now);
                 told = now;
             }
             tokio::select! {
@@ -169,11 +170,6 @@ async fn reachable(mirror: &Url) -> anyhow::Result<String> {
 /// The host and port of a URL.
 fn address(url: &Url) -> String {
     format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
-}
-
-/// Where an absolute path of the machine is, seen from here.
-fn below(root: &Path, path: &Path) -> PathBuf {
-    root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
 /// Parses the name of a registry, which becomes the name of a directory.

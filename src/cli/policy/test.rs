@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, ensure};
 
 use crate::admission::cases::Case;
+use crate::cli::output::say;
 
 /// Run test cases: directories with policy.yaml, state.txt, request.json and the expected response.json. Needs no node.
 #[derive(Debug, clap::Args)]
@@ -21,14 +22,14 @@ impl Test {
         let mut failed = 0;
         for (name, folder) in &folders {
             match played(folder) {
-                Ok(()) => crate::cli::say(format_args!("ok      {name}")),
+                Ok(()) => say(format_args!("ok      {name}")),
                 Err(error) => {
-                    crate::cli::say(format_args!("FAILED  {name}: {error:#}"));
+                    say(format_args!("FAILED  {name}: {error:#}"));
                     failed += 1;
                 }
             }
         }
-        crate::cli::say(format_args!("test cases: {}, failed: {failed}", folders.len()));
+        say(format_args!("test cases: {}, failed: {failed}", folders.len()));
         Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }

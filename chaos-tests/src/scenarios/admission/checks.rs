@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use anyhow::{Context, bail, ensure};
 
-use super::{Answer, REPOSITORIES, TAGS, image};
+use super::{NodeDecision, REPOSITORIES, TAGS, image};
 use crate::cluster::Cluster;
 use crate::webhooks::Hook;
 
 /// No two nodes say different things at one revision.
-pub(super) fn nodes_agree(answers: &[Answer]) -> anyhow::Result<()> {
+pub(super) fn nodes_agree(answers: &[NodeDecision]) -> anyhow::Result<()> {
     let (mut known, mut compared) = (HashMap::new(), 0);
     for answer in answers {
         let key = (answer.revision, answer.hook == Hook::Mutate, &answer.images);
@@ -24,7 +24,7 @@ pub(super) fn nodes_agree(answers: &[Answer]) -> anyhow::Result<()> {
 }
 
 /// What was allowed and pinned is what the policy of that revision allows.
-pub(super) fn policies_held(answers: &[Answer], policies: &BTreeMap<u64, bool>) -> anyhow::Result<()> {
+pub(super) fn policies_held(answers: &[NodeDecision], policies: &BTreeMap<u64, bool>) -> anyhow::Result<()> {
     for answer in answers {
         let (began, allows) = policies.range(..=answer.revision).next_back().context("before the first policy")?;
         let is_denied = |image: &&String| !allows && image.contains("team/tool");
@@ -68,7 +68,7 @@ pub(super) async fn histories(cluster: &Cluster) -> anyhow::Result<Histories> {
 }
 
 /// What was pinned is what the tag meant at the revision in the answer.
-pub(super) fn pins_were_right(answers: &[Answer], histories: &Histories) -> anyhow::Result<()> {
+pub(super) fn pins_were_right(answers: &[NodeDecision], histories: &Histories) -> anyhow::Result<()> {
     for answer in answers {
         for (image, digest) in &answer.pinned {
             let history = histories.get(image).with_context(|| image.clone())?;

@@ -70,12 +70,12 @@ struct Run {
     begun: AtomicU64,
     /// The revision of the policy's last acknowledged change.
     acknowledged: AtomicU64,
-    seen: Mutex<Seen>,
+    seen: Mutex<Observations>,
 }
 
 #[derive(Default)]
-struct Seen {
-    answers: Vec<Answer>,
+struct Observations {
+    answers: Vec<NodeDecision>,
     /// When they began, and how long they took.
     reviews: Vec<(Instant, Duration)>,
     heads: Vec<(Instant, Duration)>,
@@ -88,7 +88,7 @@ struct Seen {
 
 /// What a node said at a revision.
 #[derive(Debug)]
-struct Answer {
+struct NodeDecision {
     node: usize,
     revision: u64,
     hook: Hook,
@@ -244,7 +244,7 @@ impl Run {
             seen.undecided += 1;
             return Ok(());
         }
-        let answer = Answer::of(node, hook, &images, &verdict)
+        let answer = NodeDecision::of(node, hook, &images, &verdict)
             .with_context(|| format!("review {number} at node {node}: {verdict:?}"))?;
         ensure!(
             answer.revision >= acknowledged,
@@ -316,7 +316,7 @@ impl Run {
         after(self.began) > CALM_AFTER && !lock(&self.down).iter().any(is_near)
     }
 
-    fn figures(&self, seen: &Seen) -> anyhow::Result<()> {
+    fn figures(&self, seen: &Observations) -> anyhow::Result<()> {
         let took = self.began.elapsed();
         let answered = seen.reviews.len();
         println!(
@@ -351,7 +351,7 @@ impl Run {
     }
 }
 
-impl Answer {
+impl NodeDecision {
     fn of(node: usize, hook: Hook, images: &[String], verdict: &Verdict) -> anyhow::Result<Self> {
         let note = |key: &str| verdict.annotations[key].as_str();
         let revision = note("revision").context("no revision")?.parse()?;

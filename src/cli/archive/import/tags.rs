@@ -11,13 +11,16 @@ use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use reqwest::Method;
 
-use super::{Import, Provider};
+use super::options::Import;
+use super::provider::Provider;
 use crate::api::images::TagOfImage;
 use crate::api::tags::TagHistory;
 use crate::api::transaction::{Change, Transaction};
+use crate::cli::api::{self, Failure};
+use crate::cli::archive::layout::{Descriptor, Destination, EXPORTS, Index, PUSHED, REVISION};
+use crate::cli::archive::listing::list_images;
 use crate::cli::archive::store::Archive;
-use crate::cli::archive::{self, Descriptor, Destination, EXPORTS, Failure, Index, PUSHED, REVISION};
-use crate::cli::{api, complain};
+use crate::cli::output::complain;
 use crate::http::DOCKER_CONTENT_DIGEST;
 
 /// How many tags are changed together, in one log entry.
@@ -135,7 +138,7 @@ impl Import {
     async fn present_tags(&self) -> anyhow::Result<HashMap<RepositoryName, HashMap<Tag, PresentTag>>> {
         let mut present = HashMap::<_, HashMap<_, _>>::new();
         let pattern = self.into.as_ref().map_or(self.repository.as_str(), RepositoryName::as_str);
-        archive::list_images(&self.node, None, pattern, true, async |page| {
+        list_images(&self.node, None, pattern, true, async |page| {
             for TagOfImage { repository, tag, digest, revision, pushed } in page.tags {
                 let pushed = pushed.and_then(|time| humantime::parse_rfc3339(&time).ok());
                 present.entry(repository).or_default().insert(tag, PresentTag { digest, revision, pushed });

@@ -1,0 +1,50 @@
+//! The options of `flotilla import`.
+
+use std::path::PathBuf;
+
+use flotilla_raft::RepositoryName;
+
+use crate::cli::api::Node;
+
+/// Push the images of an archive, of any other OCI image layout, or of another registry.
+///
+/// Only what is missing is pushed, so an interrupted import continues. A tag that exists is only changed if it points
+/// at an image from an earlier export in the archive. All others are reported as conflicts, and the exit status is 1.
+/// Nothing is deleted.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Import {
+    /// A directory, s3://BUCKET/PREFIX, or the URL of a registry
+    #[arg(value_name = "SOURCE")]
+    pub(super) archive: String,
+
+    /// Only import repositories that match this glob, such as team/**
+    #[arg(long, value_name = "GLOB", default_value = "**", conflicts_with = "into")]
+    pub(super) repository: String,
+
+    /// For another registry, a file with credentials in the form of docker's config.json
+    #[arg(long, value_name = "FILE")]
+    pub(super) credentials: Option<PathBuf>,
+
+    /// Import the export with this revision; default: the newest one
+    #[arg(long, value_name = "REVISION")]
+    pub(super) revision: Option<u64>,
+
+    /// Import into this repository. Required if the names in the archive are only tags
+    #[arg(long, value_name = "REPOSITORY")]
+    pub(super) into: Option<RepositoryName>,
+
+    /// Also change tags that point at other images
+    #[arg(long)]
+    pub(super) overwrite: bool,
+
+    /// Do not change any tag that exists, for example to bring back lost blobs
+    #[arg(long, conflicts_with = "overwrite")]
+    pub(super) keep_tags: bool,
+
+    /// Also apply the users, access rules, policies and settings in the archive
+    #[arg(long)]
+    pub(super) everything: bool,
+
+    #[command(flatten)]
+    pub(super) node: Node,
+}

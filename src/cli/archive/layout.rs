@@ -1,0 +1,97 @@
+//! The format of an archive: its indexes, and their annotations.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::Digest;
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// The folder with one index for each export, named by the time.
+pub(super) const EXPORTS: &str = "exports";
+
+/// The newest index.
+pub(super) const INDEX: &str = "index.json";
+
+/// The annotation with a name (OCI image specification, annotations).
+pub(super) const REFERENCE: &str = "org.opencontainers.image.ref.name";
+
+/// The annotation with the time of an export.
+pub(super) const CREATED: &str = "org.opencontainers.image.created";
+
+/// The annotation with the time at which a tag was last pushed or moved. Tags with the same time are listed in the order
+/// in which they moved. Exports of releases before 0.12 do not have it.
+pub(super) const PUSHED: &str = "flotilla.pushed";
+
+/// The annotation with the revision of an export.
+pub(super) const REVISION: &str = "flotilla.revision";
+
+/// The annotation with the glob for the repositories of an export.
+pub(super) const PART: &str = "flotilla.repositories";
+
+/// In place of this glob, for images that the archive only lists: the site has them.
+pub(super) const ELSEWHERE: &str = "";
+
+/// The annotation with the id of the exported cluster. Empty if the user could not see it, and perhaps not all images.
+pub(super) const CLUSTER: &str = "flotilla.cluster";
+
+/// The media type of the documents in an archive: users, access rules and settings.
+pub(super) const DOCUMENTS: &str = "application/yaml";
+
+/// The media type of the blobs of images that the archive only lists.
+pub(super) const BLOB: &str = "application/octet-stream";
+
+/// The media type of an image index.
+pub(super) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
+
+/// An image index (OCI image specification).
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Index {
+    pub(super) schema_version: u32,
+    #[serde(default)]
+    pub(super) media_type: String,
+    pub(super) manifests: Vec<Descriptor>,
+    #[serde(default, deserialize_with = "annotations")]
+    pub(super) annotations: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Descriptor {
+    pub(super) media_type: String,
+    pub(super) digest: Digest,
+    pub(super) size: u64,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "annotations")]
+    pub(super) annotations: BTreeMap<String, String>,
+}
+
+/// Some tools write null instead of nothing.
+fn annotations<'de, D: Deserializer<'de>>(value: D) -> Result<BTreeMap<String, String>, D::Error> {
+    Ok(Option::deserialize(value)?.unwrap_or_default())
+}
+
+impl Descriptor {
+    /// Its name in the archive, if it has one.
+    pub(super) fn reference(&self) -> Option<&str> {
+        self.annotations.get(REFERENCE).map(String::as_str)
+    }
+}
+
+/// Where an image belongs.
+#[derive(Debug, Clone)]
+pub(super) struct Destination {
+    pub(super) repository: RepositoryName,
+    /// `None` for a manifest that is only named by its digest.
+    pub(super) tag: Option<Tag>,
+}
+
+impl Destination {
+    /// Parses `repository:tag` or `repository@digest`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        if let Some((repository, _)) = text.split_once('@') {
+            return Some(Self { repository: repository.parse().ok()?, tag: None });
+        }
+        let (repository, tag) = text.rsplit_once(':')?;
+        Some(Self { repository: repository.parse().ok()?, tag: Some(tag.parse().ok()?) })
+    }
+}
