@@ -25,7 +25,7 @@ pub fn find<const N: usize>(names: [&str; N]) -> anyhow::Result<Option<[PathBuf;
     Ok(None)
 }
 
-/// The program of the last release: `$FORMER_RELEASE`, else the one that `make tools` has built.
+/// The program of release 0.11.0: `$FORMER_RELEASE`, else the one that `make tools` has built.
 ///
 /// # Errors
 /// It is absent in CI.

@@ -1,6 +1,6 @@
 //! What was released lasts. `releases.toml` names the commit of each release, and the golden files there are still those
 //! of today. That they can still be read is tested beside the code that reads them (`raft/src/wire_tests.rs`).
-//! Configurations and documents that the last release accepted mean the same today, and old scripts still run.
+//! Configurations and documents that release 0.11.0 accepted mean the same today, and old scripts still run.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -129,7 +129,7 @@ const ASKED: [&str; 4] = [
     "/v2/ghcr/team/app/manifests/v1",
 ];
 
-/// Each configuration and set of documents in `tests/surface/accepted`, first with the last release, then with today's.
+/// Each configuration and set of documents in `tests/surface/accepted`, first with release 0.11.0, then with today's.
 #[test]
 fn what_the_last_release_accepted_means_the_same_today() -> Result<()> {
     let Some(former) = tools::former()? else { return Ok(()) };
