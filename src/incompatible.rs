@@ -11,8 +11,8 @@ use flotilla_raft::{StartError, Stopped};
 use flotilla_storage::StorageError;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
-use crate::http::tls::Identity;
 
 /// Whether a node stopped because its data needs another release.
 pub(crate) fn is_reason(problem: &anyhow::Error) -> bool {
@@ -27,7 +27,7 @@ pub(crate) fn is_reason(problem: &anyhow::Error) -> bool {
 /// The port cannot be served.
 pub(crate) async fn explain(
     listener: TcpListener,
-    identity: Option<Arc<Identity>>,
+    certificate: Option<Arc<PortCertificate>>,
     reason: &anyhow::Error,
 ) -> anyhow::Result<()> {
     let reason = format!("{reason:#}");
@@ -44,8 +44,8 @@ pub(crate) async fn explain(
     })
     .workers(1)
     .disable_signals();
-    let server = match identity {
-        Some(identity) => server.listen_rustls_0_23(listener, identity.server_config())?,
+    let server = match certificate {
+        Some(certificate) => server.listen_rustls_0_23(listener, certificate.server_config())?,
         None => server.listen(listener)?,
     };
     let server = server.run();

@@ -6,22 +6,27 @@ mod admission;
 mod api;
 mod audit;
 mod blobs;
+mod blocking;
 mod cli;
 mod cluster;
 mod config;
 mod documents;
+mod feed;
 mod http;
-mod identity;
 mod incompatible;
 mod kubernetes;
+mod lifecycle;
 mod node;
+mod node_id;
 mod oci;
 mod pages;
-mod peers;
+mod peer_api;
+mod peer_client;
 mod pem;
 mod ports;
 #[cfg(any(fuzzing, test))]
 pub mod properties;
+mod secret;
 mod timestamp;
 mod upkeep;
 mod uploads;
@@ -47,5 +52,5 @@ pub fn run() -> ExitCode {
 /// # Errors
 /// The file cannot be read, or is invalid.
 pub fn dialer(secret_file: &Path) -> anyhow::Result<Dialer> {
-    peers::ClusterSecret::read(secret_file)?.dialer()
+    secret::ClusterSecret::read(secret_file)?.dialer()
 }

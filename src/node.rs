@@ -1,455 +1,106 @@
-//! One node: starts storage → raft → services → HTTP, and stops them in the opposite order.
+//! The parts of a running node. All its ports share them; `lifecycle.rs` starts and stops them.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use actix_web::dev::ServerHandle;
-use actix_web::web;
-use anyhow::Context as _;
-use flotilla_raft::{Consensus, Levels, NodeId, NodeRecord, Options, StartError};
-use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file, reserve, self_test};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
+use actix_web::web::Data;
+use flotilla_raft::{Consensus, Tasks};
 
+use crate::access::Access;
 use crate::admission::Admission;
-use crate::api::cluster::shown;
 use crate::audit::AuditLog;
 use crate::blobs::Blobs;
-use crate::cluster::{founding, leaving, recovery};
-use crate::config::{AdmissionConfig, Auth, Config, Upgrade};
-use crate::documents::{self, Document};
+use crate::config::{Auth, Config};
+use crate::feed::Feed;
+use crate::http::certificate::PortCertificate;
+use crate::http::error::HttpError;
+use crate::http::freshness::Freshness;
+use crate::http::guard::Guard;
 use crate::http::readiness::Readiness;
 use crate::http::record::RequestMetrics;
-use crate::http::tls::{CertificateSource, Identity};
-use crate::kubernetes::{Controller, Installation, Kubernetes, Notice};
+use crate::kubernetes::{Installation, Kubernetes};
 use crate::oci::Oci;
-use crate::peers::ClusterSecret;
-use crate::ports::{self, Parts, bind};
+use crate::secret::ClusterSecret;
 use crate::upkeep::Upkeep;
 use crate::uploads::Uploads;
 use crate::upstream::Fetcher;
-use crate::{identity, incompatible, peers};
 
-/// How long a node that finds no majority after its start waits before it serves its own state.
-const SERVE_ALONE_AFTER: Duration = Duration::from_secs(30);
-
-/// How long Kubernetes may take to mount a Secret that exists. It only mounts a new one when it starts a container.
-const MOUNTED_WITHIN: Duration = Duration::from_secs(2);
-
-/// How often to check whether the log and the state still work. If not, every request fails.
-const STORAGE_CHECKED_EVERY: Duration = Duration::from_millis(100);
-
-/// How often to check whether something else fills the disk.
-const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
-
-/// Runs a node until it is told to stop.
-///
-/// # Errors
-/// Something cannot be opened or bound, or the node had to stop by itself.
-pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
-    ports::raise_file_limit();
-    let (listen, kept) = (config.listen, config.clone());
-    match serve(config).await {
-        Err(reason) if incompatible::is_reason(&reason) => {
-            // The probes use HTTPS, too.
-            let identity =
-                tokio::task::spawn_blocking(move || client_identity(&kept, ClusterSecret::open(&kept)?)).await?;
-            let identity = identity.unwrap_or_else(|problem| {
-                tracing::error!(reason = format!("{problem:#}"), "cannot serve HTTPS");
-                None
-            });
-            incompatible::explain(bind(listen, "listen").await?, identity, &reason).await
-        }
-        ended => ended,
-    }
+/// A running node.
+pub(crate) struct Node {
+    pub(crate) config: Arc<Config>,
+    pub(crate) consensus: Consensus,
+    pub(crate) secret: ClusterSecret,
+    pub(crate) certificates: Certificates,
+    pub(crate) readiness: Readiness,
+    /// The background tasks, except those of the Raft group, which stop later.
+    pub(crate) tasks: Tasks,
+    pub(crate) blobs: Blobs,
+    pub(crate) uploads: Uploads,
+    pub(crate) upkeep: Upkeep,
+    /// The Distribution API.
+    pub(crate) oci: Arc<Oci>,
+    /// Fetches images of other registries.
+    pub(crate) fetcher: Fetcher,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) guard: Data<Guard>,
+    pub(crate) feed: Feed,
+    /// The metrics of the client port.
+    pub(crate) requests: RequestMetrics,
+    /// The audit log, unless clients need not log in.
+    pub(crate) audit: Option<AuditLog>,
+    /// The Helm release that this node belongs to, if any.
+    pub(crate) installation: Option<Installation>,
 }
 
-async fn serve(config: Config) -> anyhow::Result<()> {
-    let config = Arc::new(config);
-    let clients = bind(config.listen, "listen").await?;
-    let peer_listener = bind(config.peer_listen, "peer_listen").await?;
-    let (lock, node_id, clusters, disk) = {
-        let config = config.clone();
-        tokio::task::spawn_blocking(move || open(&config).map_err(|problem| with_remedy(problem, &config))).await??
-    };
-    tracing::info!(node_id = shown(node_id), name = config.name, version = env!("CARGO_PKG_VERSION"), data_dir = %config.data_dir.display(), "starting");
-    if config.listen.ip().is_loopback() {
-        tracing::info!("listening on a loopback address: clients on other machines cannot connect");
-    } else if config.auth == Auth::Off {
-        tracing::warn!("auth = off: anyone who can reach this node can pull, push, delete and change policies");
-    }
-    let installation = match &config.kubernetes_release {
-        Some(name) => Installation::connect(name, config.kubeconfig.as_deref()).await?,
-        None => None,
-    };
-    if let Some(installation) = installation.as_ref().filter(|_| !config.secret_file.exists()) {
-        installation.provide_secret(|| peers::generate_for(&config)).await?;
-        let mounted = tokio::time::timeout(MOUNTED_WITHIN, async {
-            while !config.secret_file.exists() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        });
-        if mounted.await.is_err() {
-            tracing::info!("exiting, so that Kubernetes restarts this container with the cluster secret");
-            return Ok(());
-        }
-    }
-    let secret = {
-        let config = config.clone();
-        tokio::task::spawn_blocking(move || ClusterSecret::open(&config)).await??
-    };
-    let (client_identity, webhook_identity, first_policies) = {
-        let (config, secret) = (config.clone(), secret.clone());
-        let read = move || {
-            let webhooks = webhook_identity(&config, secret.clone())?;
-            anyhow::Ok((client_identity(&config, secret)?, webhooks, first_policies(&config.admission)))
-        };
-        tokio::task::spawn_blocking(read).await??
-    };
-    let audit = match config.auth {
-        Auth::Off => None,
-        _ => {
-            let config = config.clone();
-            let start = move || AuditLog::start(&config.data_dir.join("audit"), &config.name, &config.audit);
-            let started = tokio::task::spawn_blocking(start).await?;
-            Some(started.context("cannot start the audit log")?)
-        }
-    };
-    let kubernetes = match config.auth {
-        Auth::Off => None,
-        _ => Kubernetes::connect(config.kubeconfig.as_deref()).await?,
-    };
-    let dialer = secret.dialer()?;
-    let started = Consensus::start(options(&config, node_id, clusters), &dialer).await;
-    let consensus = started.map_err(|problem| with_remedy(problem.into(), &config))?;
-    let blobs = Blobs::new(consensus.clone(), disk, config.clone(), &dialer)?;
-    let readiness = Readiness::default();
-    tokio::spawn(hold_reserve(config.data_dir.clone(), readiness.stopping()));
-    tokio::spawn(documents::stored::report(consensus.clone()));
-    tokio::spawn(recovery::withdraw_once_healthy(consensus.clone(), config.data_dir.clone(), readiness.stopping()));
-    let (uploads, upkeep) = (Uploads::new(blobs.clone()), Upkeep::new(blobs, installation.clone()));
-    let oci = web::Data::new(Oci::new(uploads.clone(), upkeep.pulls().clone()));
-    let fetcher = Fetcher::new(oci.clone(), upkeep.clone());
-    let admission = Admission::new(consensus.clone(), config.clone(), readiness.clone(), fetcher.clone());
-    let parts = Parts {
-        fetcher,
-        oci,
-        uploads,
-        upkeep,
-        admission: web::Data::new(admission),
-        config,
-        consensus,
-        readiness,
-        secret,
-        requests: RequestMetrics::default(),
-        audit,
-        kubernetes,
-        client_identity,
-        webhook_identity,
-    };
-    parts.client_identity.iter().for_each(|identity| drop(tokio::spawn(identity.clone().follow())));
+/// The certificates of a node's ports.
+pub(crate) struct Certificates {
+    /// `None` without HTTPS.
+    pub(crate) clients: Option<Arc<PortCertificate>>,
+    /// `None` if the webhooks are not served.
+    pub(crate) webhooks: Option<Arc<PortCertificate>>,
+}
 
-    let peer_handle = ports::serve_peers(peer_listener, &parts)?;
-    let client_handle = ports::serve_clients(clients, &parts)?;
-    let webhooks = match (parts.config.admission.listen, &parts.webhook_identity) {
-        (Some(listen), Some(identity)) => {
-            let listener = bind(listen, "admission.listen").await?;
-            tokio::spawn(identity.clone().follow());
-            Some(ports::serve_webhooks(listener, &parts, identity)?)
-        }
-        _ => None,
-    };
-    let Parts { config, consensus, uploads, upkeep, readiness, secret, audit, .. } = parts;
-    match first_policies {
-        Ok(None) => {}
-        Ok(Some(policies)) => drop(tokio::spawn(documents::initial_policies::put(consensus.clone(), policies))),
-        Err(problem) if consensus.is_empty() => return Err(problem),
-        // Later starts do not need this file. If the cluster never got a policy, its webhooks deny everything.
-        Err(problem) => tracing::error!(reason = format!("{problem:#}"), "cannot read the first policies"),
-    }
-    if let Some(installation) = installation.clone() {
-        let (secret, upkeep) = (secret.clone(), upkeep.clone());
-        let controller = Controller {
+impl Node {
+    /// Connects the parts. `kubernetes` is the API server that issues tokens to ServiceAccounts, if there is one.
+    pub(crate) fn new(
+        blobs: Blobs,
+        secret: ClusterSecret,
+        certificates: Certificates,
+        audit: Option<AuditLog>,
+        kubernetes: Option<Kubernetes>,
+        installation: Option<Installation>,
+    ) -> Self {
+        let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
+        let (readiness, tasks, requests) = (Readiness::default(), Tasks::default(), RequestMetrics::default());
+        let (uploads, upkeep) = (Uploads::new(blobs.clone()), Upkeep::new(blobs.clone(), installation.clone()));
+        let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone()));
+        let fetcher = Fetcher::new(oci.clone(), upkeep.clone());
+        let access = Access::new(consensus.clone(), secret.clone(), config.auth != Auth::Off, kubernetes);
+        let tls = certificates.clients.clone();
+        let guard =
+            Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
+        Self {
+            admission: Arc::new(Admission::new(consensus.clone(), config.clone(), readiness.clone(), fetcher.clone())),
+            guard: Data::new(guard),
+            feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
+            config,
+            consensus,
+            secret,
+            certificates,
+            readiness,
+            tasks,
+            blobs,
+            uploads,
+            upkeep,
+            oci,
+            fetcher,
+            requests,
+            audit,
             installation,
-            consensus: consensus.clone(),
-            authority: move || secret.get().authority.clone(),
-            signs_webhooks: config.admission.listen.is_some() && config.admission.tls().is_none(),
-            damaged: move || upkeep.scrub().damaged_files(),
-        };
-        tokio::spawn(controller.run(readiness.stopping()));
-    }
-    let starting = start(
-        consensus.clone(),
-        uploads.clone(),
-        upkeep,
-        readiness.clone(),
-        config.clone(),
-        installation.clone(),
-        secret.clone(),
-    );
-    let background = tokio::spawn(starting);
-    let secret = tokio::spawn(secret.follow(consensus.clone()));
-
-    let ended = wait(&consensus).await.map_err(|problem| with_remedy(problem, &config));
-    tracing::info!("stopping");
-    if let Some(installation) = installation.filter(|_| ended.is_ok()) {
-        wait_for_others(&consensus, &installation, config.shutdown_timeout).await;
-    }
-    readiness.stop();
-    background.abort();
-    secret.abort();
-    // If the node cannot continue, requests would only fail. The sooner it stops, the sooner it starts again.
-    if ended.is_ok() {
-        consensus.hand_over().await;
-        finish_requests(&readiness, &uploads, config.shutdown_timeout).await;
-    }
-    stop(&consensus, &client_handle, webhooks.as_ref(), &peer_handle).await;
-    if let Some(audit) = audit {
-        tokio::task::spawn_blocking(move || audit.close()).await?;
-    }
-    drop(lock);
-    ended
-}
-
-/// Returns the lock of the data directory, the node's id, its cluster and the former one, and its blobs.
-fn open(config: &Config) -> anyhow::Result<(durable_file::Lock, NodeId, [Option<Uuid>; 2], BlobStore)> {
-    let dir = &config.data_dir;
-    durable_file::create_dir_durably(dir)?;
-    let lock = durable_file::lock_folder(dir)?;
-    reserve::release_for_start(dir)?;
-    let others: Vec<_> = config.peers.iter().filter(|peer| **peer != config.peer_advertise).cloned().collect();
-    recovery::rebuild_if_requested(dir, &others, || ClusterSecret::open(config)?.dialer())?;
-    data_dir::check(dir)?;
-    self_test(dir)?;
-    let blobs =
-        BlobStore::open(dir, config.min_free.as_u64()).map_err(|problem: StorageError| anyhow::anyhow!(problem))?;
-    recovery::recover_if_requested(dir, record(config), &blobs, || ClusterSecret::open(config)?.dialer())?;
-    let clusters = [identity::cluster_of(dir)?, identity::former_cluster_of(dir)?];
-    Ok((lock, identity::load_or_make(dir)?, clusters, blobs))
-}
-
-/// Adds what to do if the node's own data is damaged.
-fn with_remedy(problem: anyhow::Error, config: &Config) -> anyhow::Error {
-    use StorageError::{Corrupt, Sled, TailLost};
-    let cause = match problem.downcast_ref() {
-        Some(StartError::Storage(cause)) => Some(cause),
-        _ => problem.downcast_ref(),
-    };
-    match cause {
-        Some(Corrupt { .. } | Sled { .. } | TailLost { .. }) => problem.context(remedy(&config.data_dir)),
-        _ => problem,
-    }
-}
-
-/// What to do if the log or the state in a data directory is damaged.
-pub(crate) fn remedy(data_dir: &Path) -> String {
-    format!(
-        "cannot use the data in {0}. If the disk is healthy and other nodes have a quorum, run `flotilla node rebuild \
-         --data-dir {0} --url URL --yes` with the URL of one of them, and restart this node: it copies everything from \
-         there. Otherwise, restore a backup",
-        data_dir.display()
-    )
-}
-
-/// Reserves disk space for the log and the state until the node stops.
-async fn hold_reserve(dir: PathBuf, stop: CancellationToken) {
-    let mut ticks = tokio::time::interval(RESERVE_CHECKED_EVERY);
-    while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-        let dir = dir.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || reserve::hold(&dir)).await {
-            tracing::debug!(%error, "cannot reserve disk space");
         }
     }
-}
 
-fn record(config: &Config) -> NodeRecord {
-    NodeRecord {
-        name: config.name.clone(),
-        peer_address: config.peer_advertise.clone(),
-        url: config.advertise_url.clone(),
+    /// See [`Freshness::catch_up`].
+    pub(crate) async fn catch_up(&self) -> Result<Freshness, HttpError> {
+        Freshness::catch_up(&self.consensus).await
     }
-}
-
-fn first_policies(config: &AdmissionConfig) -> anyhow::Result<Option<Vec<Document>>> {
-    config.policies.as_deref().map(documents::initial_policies::read).transpose().context("admission.policies")
-}
-
-/// The certificate of the webhooks; `None` if they are not served. Blocks.
-fn webhook_identity(config: &Config, secret: ClusterSecret) -> anyhow::Result<Option<Arc<Identity>>> {
-    if config.admission.listen.is_none() {
-        return Ok(None);
-    }
-    let source = match config.admission.tls() {
-        Some(files) => CertificateSource::Files(files),
-        None => CertificateSource::Authority(secret, config.tls.names.clone()),
-    };
-    Ok(Some(Arc::new(Identity::load(source).context("admission")?)))
-}
-
-/// The certificate of the client port; `None` without HTTPS. Blocks.
-fn client_identity(config: &Config, secret: ClusterSecret) -> anyhow::Result<Option<Arc<Identity>>> {
-    if !config.tls.enabled {
-        return Ok(None);
-    }
-    let source = match config.tls.files() {
-        Some(files) => CertificateSource::Files(files),
-        None => CertificateSource::Authority(secret, config.tls.names.clone()),
-    };
-    Ok(Some(Arc::new(Identity::load(source).context("tls")?)))
-}
-
-fn options(config: &Config, node_id: NodeId, [cluster_id, former_cluster]: [Option<Uuid>; 2]) -> Options {
-    Options {
-        data_dir: config.data_dir.clone(),
-        node_id,
-        record: record(config),
-        peers: config.peers.clone(),
-        cluster_id,
-        former_cluster,
-        snapshot_every: config.raft.snapshot_every,
-        keep: config.raft.keep,
-        heartbeat: config.raft.heartbeat,
-        election_min: config.raft.election_min,
-        election_max: config.raft.election_max,
-        voters_max: config.raft.max_voters,
-        replicas: config.replicas,
-        min_copies: config.min_copies,
-        // A StatefulSet never runs two pods with the same name.
-        replace_lost_nodes: config.kubernetes_release.is_some(),
-        upgrades_by_itself: config.upgrade == Upgrade::Auto,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        levels: Levels::SUPPORTED,
-    }
-}
-
-/// The steps after the ports are open: find the cluster, catch up, become ready.
-async fn start(
-    consensus: Consensus,
-    uploads: Uploads,
-    upkeep: Upkeep,
-    readiness: Readiness,
-    config: Arc<Config>,
-    installation: Option<Installation>,
-    secret: ClusterSecret,
-) {
-    consensus.recognised().await;
-    founding::join_or_found(&consensus, &config, &readiness, installation.as_ref()).await;
-    founding::name_cluster(&consensus).await;
-    let (registry, dir) = (consensus.registry().clone(), config.data_dir.clone());
-    let kept = tokio::task::spawn_blocking(move || match registry.cluster_id()? {
-        Some(cluster_id) => identity::keep_cluster(&dir, cluster_id),
-        None => Ok(()),
-    });
-    if let Err(problem) = kept.await.map_err(anyhow::Error::from).and_then(|kept| kept) {
-        tracing::error!(reason = format!("{problem:#}"), "cannot store the cluster's id");
-    }
-    upkeep.start(&readiness.stopping());
-    tokio::spawn(uploads.sweep(readiness.stopping()));
-    {
-        let (consensus, config) = (consensus.clone(), config.clone());
-        tokio::spawn(async move { founding::take_seat(&consensus, &config).await });
-    }
-    let began = Instant::now();
-    loop {
-        if consensus.read_barrier().await.is_ok() {
-            readiness.caught_up();
-            break;
-        }
-        // While there is a majority, the other nodes serve newer state, however long this one takes to catch up. Nodes
-        // that use another peer protocol do so, too.
-        let is_alone = began.elapsed().min(consensus.quorum_lost_for()) > SERVE_ALONE_AFTER;
-        // With another secret than all others, a node must not look ready. Otherwise, Kubernetes would stop the next one.
-        let is_stranger = secret.strangers() > 0 && secret.strangers() + 1 >= consensus.members().len();
-        if is_alone && !is_stranger && consensus.incompatible_peer().is_none() {
-            tracing::warn!("no quorum; serving this node's own state, which may be stale");
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    readiness.started();
-    tracing::info!(log_index = consensus.applied_index(), "ready");
-    if config.auth != Auth::Off && consensus.registry().kind_revision("user").is_ok_and(|revision| revision == 0) {
-        tracing::info!("nobody can log in yet: create the first administrator with `flotilla user add NAME --admin`");
-    }
-}
-
-/// Returns the first error of the log or the state: of any read or write, or a damaged row.
-async fn storage_failed(consensus: &Consensus) -> StorageError {
-    let mut ticks = tokio::time::interval(STORAGE_CHECKED_EVERY);
-    loop {
-        ticks.tick().await;
-        if let Err(problem) = consensus.storage_busy_for() {
-            return problem;
-        }
-    }
-}
-
-/// Waits for a signal, or for the node to stop by itself.
-async fn wait(consensus: &Consensus) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
-        problem = storage_failed(consensus) => Err(problem.into()),
-        reason = consensus.stopped() => {
-            // If storage is the reason, openraft only has a text.
-            consensus.storage_busy_for()?;
-            Err(anyhow::Error::new(reason).context("the node cannot continue"))
-        }
-    }
-}
-
-/// Waits until the other pods can do without this one, because Kubernetes may replace a pod while another is down. Does
-/// not wait if the pods that should remain are no quorum anyway.
-async fn wait_for_others(consensus: &Consensus, installation: &Installation, limit: Duration) {
-    let voters = consensus.members().iter().filter(|member| member.voter).count();
-    let remaining = match installation.size().await {
-        Ok(size) => size.map_or(0, |size| size.replicas),
-        Err(error) => {
-            tracing::warn!(error = format!("{error:#}"), "cannot ask Kubernetes how many pods remain");
-            voters
-        }
-    };
-    if remaining <= voters / 2 {
-        return;
-    }
-    if let Err(reason) = leaving::wait_for_others(consensus, limit).await {
-        tracing::warn!(reason, "stopping although the others need this node: the waiting time has expired");
-        let message = format!("{} had to stop, although {reason}", consensus.record().name);
-        let reported = installation.report(&Notice::warning("StoppedTooEarly", message), consensus.now_ms()).await;
-        if let Err(error) = reported {
-            tracing::warn!(error = format!("{error:#}"), "cannot report this to Kubernetes");
-        }
-    }
-}
-
-/// Waits for requests and uploads in progress. New connections are still accepted, and get the response that this node
-/// is not ready. Otherwise, they would hang until the end.
-async fn finish_requests(readiness: &Readiness, uploads: &Uploads, limit: Duration) {
-    let began = Instant::now();
-    while readiness.is_busy(limit / 3) || uploads.is_uploaded_to() {
-        if began.elapsed() > limit {
-            tracing::warn!(
-                requests = readiness.in_flight(),
-                "aborting the remaining requests: the time to finish them is over"
-            );
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-/// Stops the ports, then storage.
-async fn stop(consensus: &Consensus, clients: &ServerHandle, webhooks: Option<&ServerHandle>, peers: &ServerHandle) {
-    clients.stop(false).await;
-    if let Some(webhooks) = webhooks {
-        // Each call has its own, short deadline.
-        webhooks.stop(true).await;
-    }
-    consensus.shutdown().await;
-    peers.stop(false).await;
-    tracing::info!("stopped");
 }

@@ -6,39 +6,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_tls::accept::rustls_0_23::TlsStream;
-use actix_web::body::MessageBody;
-use actix_web::dev::{Server, ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse};
+use actix_web::dev::{Server, ServerHandle};
 use actix_web::middleware::from_fn;
 use actix_web::rt::net::TcpStream;
-use actix_web::{App, Error, HttpMessage as _, HttpRequest, HttpResponse, HttpServer, web};
+use actix_web::web::Data;
+use actix_web::{App, HttpMessage as _, HttpRequest, HttpResponse, HttpServer, web};
 use anyhow::Context as _;
-use flotilla_raft::Consensus;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use utoipa_actix_web::AppExt;
-use utoipa_actix_web::service_config::ServiceConfig;
 
-use crate::access::Access;
-use crate::admission::{self, Admission};
-use crate::api::metrics::{Gauge, Shown};
-use crate::api::report::Reporter;
-use crate::api::{self, Feed};
-use crate::audit::AuditLog;
-use crate::cluster::raft_calls;
-use crate::config::{Auth, Config};
+use crate::admission::serve as webhooks;
+use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
-use crate::http::guard::{Guard, guard, keep_body};
+use crate::http::guard::guard;
 use crate::http::pace::end_when_stalled;
-use crate::http::readiness::Readiness;
-use crate::http::record::RequestMetrics;
 use crate::http::route::Route;
-use crate::http::tls::Identity;
-use crate::kubernetes::Kubernetes;
-use crate::oci::{self, Oci};
-use crate::peers::{self, ClusterSecret};
-use crate::upkeep::Upkeep;
-use crate::uploads::Uploads;
-use crate::upstream::{self, Fetcher};
-use crate::{blobs, pages, upkeep, uploads};
+use crate::node::Node;
+use crate::{api, pages, peer_api, upstream};
 
 /// How long an idle connection is kept. Longer than clients keep theirs, so that they close first.
 const KEEP_ALIVE: Duration = Duration::from_secs(90);
@@ -56,37 +40,22 @@ const WEBHOOK_MAX: Duration = Duration::from_secs(5);
 const IN_USE_MAX: Duration = Duration::from_secs(5);
 const IN_USE_TRIED_EACH: Duration = Duration::from_millis(50);
 
-/// The parts of a node that its ports serve.
-pub(crate) struct Parts {
-    pub(crate) config: Arc<Config>,
-    pub(crate) consensus: Consensus,
-    pub(crate) uploads: Uploads,
-    pub(crate) upkeep: Upkeep,
-    pub(crate) oci: web::Data<Oci>,
-    /// Fetches images of other registries.
-    pub(crate) fetcher: Fetcher,
-    pub(crate) admission: web::Data<Admission>,
-    pub(crate) readiness: Readiness,
-    pub(crate) secret: ClusterSecret,
-    /// The metrics of the client port.
-    pub(crate) requests: RequestMetrics,
-    /// The audit log, unless clients need not log in.
-    pub(crate) audit: Option<AuditLog>,
-    /// The API server that issues tokens to ServiceAccounts, if there is one.
-    pub(crate) kubernetes: Option<Kubernetes>,
-    /// The certificate of the client port, if it uses HTTPS.
-    pub(crate) client_identity: Option<Arc<Identity>>,
-    /// The certificate of the webhooks, if they are served.
-    pub(crate) webhook_identity: Option<Arc<Identity>>,
+/// The servers of a node.
+pub(crate) struct Ports {
+    pub(crate) clients: ServerHandle,
+    pub(crate) peers: ServerHandle,
+    pub(crate) webhooks: Option<ServerHandle>,
 }
 
-impl Parts {
-    fn reporter(&self) -> Reporter {
-        Reporter {
-            requests: self.requests.clone(),
-            reviews: self.admission.metrics.clone(),
-            disk: self.uploads.blobs().disk().clone(),
+impl Ports {
+    /// Serves a node on all its ports.
+    pub(crate) async fn serve(node: &Data<Node>, clients: TcpListener, peers: TcpListener) -> anyhow::Result<Self> {
+        let (peers, clients) = (serve_peers(peers, node.clone())?, serve_clients(clients, node.clone())?);
+        let mut webhooks = None;
+        if let (Some(listen), Some(certificate)) = (node.config.admission.listen, &node.certificates.webhooks) {
+            webhooks = Some(serve_webhooks(bind(listen, "admission.listen").await?, node.clone(), certificate)?);
         }
+        Ok(Self { clients, peers, webhooks })
     }
 }
 
@@ -118,81 +87,37 @@ pub(crate) fn raise_file_limit() {
     }
 }
 
-/// Serves the other nodes.
-///
-/// # Errors
-/// The TLS library refuses the cluster's secret.
-pub(crate) fn serve_peers(listener: TcpListener, parts: &Parts) -> anyhow::Result<ServerHandle> {
-    let (consensus, blobs) = (web::Data::new(parts.consensus.clone()), web::Data::new(parts.uploads.blobs().clone()));
-    let (uploads, upkeep) = (web::Data::new(parts.uploads.clone()), web::Data::new(parts.upkeep.clone()));
-    let (secret, readiness) = (web::Data::new(parts.secret.clone()), web::Data::new(parts.readiness.clone()));
-    let (accepting, audit) = (parts.secret.clone(), web::Data::new(parts.audit.clone()));
-    let (reporter, fetcher) = (web::Data::new(parts.reporter()), web::Data::new(parts.fetcher.clone()));
-    let app = move || {
-        App::new()
-            .wrap(from_fn(raft_calls::check_request))
-            .wrap(from_fn(peers::end_former))
-            .wrap(from_fn(keep_body))
-            .app_data(secret.clone())
-            .app_data(readiness.clone())
-            .app_data(consensus.clone())
-            .app_data(blobs.clone())
-            .app_data(uploads.clone())
-            .app_data(upkeep.clone())
-            .app_data(audit.clone())
-            .app_data(reporter.clone())
-            .app_data(fetcher.clone())
-            .configure(raft_calls::configure)
-            .configure(blobs::configure_peer)
-            .configure(uploads::configure_peer)
-            .configure(upkeep::configure_peer)
-            .configure(oci::uploads::configure_peer)
-            .configure(upstream::configure_peer)
-            .configure(api::audit::configure_peer)
-            .configure(api::report::configure_peer)
-    };
+fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
+    let (accepting, tls) = (node.secret.clone(), node.secret.server_config()?);
+    let app = move || App::new().app_data(node.clone()).wrap(from_fn(peer_api::guard)).configure(peer_api::routes);
     let server = HttpServer::new(app)
         .workers(workers())
         .keep_alive(KEEP_ALIVE)
         .tcp_nodelay(true)
         .disable_signals()
         .on_connect(move |connection, data| accepting.remember(connection, data))
-        .listen_rustls_0_23(listener, parts.secret.server_config()?)?;
+        .listen_rustls_0_23(listener, tls)?;
     Ok(spawned(server.run()))
 }
 
-/// Serves clients.
-///
-/// # Errors
-/// The socket cannot be used.
-pub(crate) fn serve_clients(listener: TcpListener, parts: &Parts) -> anyhow::Result<ServerHandle> {
-    let is_required = parts.config.auth != Auth::Off;
-    let access = Access::new(parts.consensus.clone(), parts.secret.clone(), is_required, parts.kubernetes.clone());
-    let guard = web::Data::new(Guard::new(
-        parts.consensus.clone(),
-        parts.readiness.clone(),
-        access,
-        parts.audit.clone(),
-        parts.requests.clone(),
-        &parts.config,
-        parts.client_identity.clone(),
-    ));
-    let feed = Feed::start(parts.consensus.clone(), parts.readiness.stopping());
-    let served = Served {
-        shown: web::Data::new(shown(parts, &guard, feed.clone())),
-        guard,
-        oci: parts.oci.clone(),
-        fetcher: web::Data::new(parts.fetcher.clone()),
-        upkeep: web::Data::new(parts.upkeep.clone()),
-        feed: web::Data::new(feed),
-        consensus: web::Data::new(parts.consensus.clone()),
-        readiness: web::Data::new(parts.readiness.clone()),
-        admission: parts.admission.clone(),
-        audit: web::Data::new(parts.audit.clone()),
-        reporter: web::Data::new(parts.reporter()),
+fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
+    let (pause, certificate) = (node.config.body_timeout, node.certificates.clients.clone());
+    let app = move || {
+        App::new()
+            .app_data(node.clone())
+            // `http` lies below the node, so its middleware only knows this part.
+            .app_data(node.guard.clone())
+            .wrap(from_fn(guard))
+            .wrap(from_fn(pages::finish))
+            // First, because all other routes are compared with the path one by one.
+            .service(web::scope("/v2").default_service(web::to(distribution)))
+            .into_utoipa_app()
+            .configure(api::configure)
+            .into_app()
+            .configure(pages::configure)
+            .default_service(web::to(distribution))
     };
-    let pause = parts.config.body_timeout;
-    let server = HttpServer::new(move || app(served.clone()))
+    let server = HttpServer::new(app)
         .workers(workers())
         .backlog(BACKLOG)
         .keep_alive(KEEP_ALIVE)
@@ -206,31 +131,35 @@ pub(crate) fn serve_clients(listener: TcpListener, parts: &Parts) -> anyhow::Res
         })
         .tcp_nodelay(true)
         .disable_signals();
-    let server = match &parts.client_identity {
-        Some(identity) => server.listen_rustls_0_23(listener, identity.server_config())?,
+    let server = match certificate {
+        Some(certificate) => server.listen_rustls_0_23(listener, certificate.server_config())?,
         None => server.listen(listener)?,
     };
     Ok(spawned(server.run()))
 }
 
-/// Serves the admission webhooks.
-///
-/// # Errors
-/// The socket cannot be used.
-pub(crate) fn serve_webhooks(
+fn serve_webhooks(
     listener: TcpListener,
-    parts: &Parts,
-    identity: &Arc<Identity>,
+    node: Data<Node>,
+    certificate: &Arc<PortCertificate>,
 ) -> anyhow::Result<ServerHandle> {
-    let admission = parts.admission.clone();
-    let server = HttpServer::new(move || App::new().app_data(admission.clone()).configure(admission::serve::configure))
+    let validate = |node: Data<Node>, request, body| webhooks::validate(node.admission.clone(), request, body);
+    let mutate = |node: Data<Node>, request, body| webhooks::mutate(node.admission.clone(), request, body);
+    let app = move || {
+        App::new()
+            .app_data(node.clone())
+            .route("/admission/validate", web::post().to(validate))
+            .route("/admission/mutate", web::post().to(mutate))
+            .route("/readyz", web::get().to(|node: Data<Node>| webhooks::readyz(node.admission.clone())))
+    };
+    let server = HttpServer::new(app)
         .workers(workers())
         .backlog(BACKLOG)
         .keep_alive(KEEP_ALIVE)
         .tcp_nodelay(true)
         .disable_signals()
         .shutdown_timeout(WEBHOOK_MAX.as_secs())
-        .listen_rustls_0_23(listener, identity.server_config())?;
+        .listen_rustls_0_23(listener, certificate.server_config())?;
     Ok(spawned(server.run()))
 }
 
@@ -250,159 +179,19 @@ fn connections_max() -> usize {
     usize::try_from(files).unwrap_or(usize::MAX).min(CONNECTIONS_MAX)
 }
 
-/// The app data that the handlers of the client port use.
-#[derive(Clone)]
-struct Served {
-    guard: web::Data<Guard>,
-    oci: web::Data<Oci>,
-    fetcher: web::Data<Fetcher>,
-    upkeep: web::Data<Upkeep>,
-    feed: web::Data<Feed>,
-    consensus: web::Data<Consensus>,
-    readiness: web::Data<Readiness>,
-    shown: web::Data<Shown>,
-    admission: web::Data<Admission>,
-    audit: web::Data<Option<AuditLog>>,
-    reporter: web::Data<Reporter>,
-}
-
-/// The client port's application, one for each worker.
-fn app(
-    served: Served,
-) -> App<
-    impl ServiceFactory<
-        ServiceRequest,
-        Config = (),
-        Response = ServiceResponse<impl MessageBody>,
-        Error = Error,
-        InitError = (),
-    >,
-> {
-    App::new()
-        .app_data(served.guard)
-        .app_data(served.oci)
-        .app_data(served.fetcher)
-        .app_data(served.upkeep)
-        .app_data(served.feed)
-        .app_data(served.consensus)
-        .app_data(served.readiness)
-        .app_data(served.shown)
-        .app_data(served.admission)
-        .app_data(served.audit)
-        .app_data(served.reporter)
-        .wrap(from_fn(guard))
-        .wrap(from_fn(pages::finish))
-        // First, because all other routes are compared with the path one by one.
-        .service(web::scope("/v2").default_service(web::to(distribution)))
-        .into_utoipa_app()
-        .configure(added)
-        .into_app()
-        .configure(pages::configure)
-        .default_service(web::to(distribution))
-}
-
-/// The routes that Flotilla adds to those of the specification. The OpenAPI document describes them.
-fn added(routes: &mut ServiceConfig<'_>) {
-    routes.service(admission::explain::explain_image);
-    api::configure(routes);
-}
-
 /// Serves the OCI Distribution API. Every other request that the guard lets through has its own handler.
 async fn distribution(
-    fetcher: web::Data<Fetcher>,
+    node: Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let route = request.extensions_mut().remove::<Route>().ok_or_else(HttpError::no_such_endpoint)?;
-    upstream::serve(&fetcher, &request, route, payload).await
-}
-
-/// The metrics of all parts except the Raft group.
-fn shown(parts: &Parts, guard: &Guard, feed: Feed) -> Shown {
-    let (sessions, blobs, readiness) = (parts.uploads.clone(), parts.uploads.blobs(), parts.readiness.clone());
-    let (copies, staging, disk) = (blobs.clone(), blobs.disk().clone(), blobs.disk().clone());
-    let (registry, shared) = (parts.consensus.registry().clone(), parts.consensus.registry().clone());
-    let min_free = parts.config.min_free.as_u64();
-    let mut gauges = vec![
-        Gauge {
-            name: "http_requests_in_flight",
-            help: "Requests in progress on the client port",
-            read: Box::new(move || readiness.in_flight() as u64),
-        },
-        Gauge {
-            name: "upload_sessions",
-            help: "Upload sessions open on this node",
-            read: Box::new(move || sessions.len() as u64),
-        },
-        Gauge {
-            name: "upload_copies",
-            help: "Copies on this node of upload sessions that belong to other nodes",
-            read: Box::new(move || copies.copies().len() as u64),
-        },
-        Gauge {
-            name: "staging_bytes",
-            help: "Bytes of unfinished uploads on this node's disk",
-            read: Box::new(move || staging.staging_bytes()),
-        },
-        Gauge {
-            name: "disk_min_free_bytes",
-            help: "Free space below which this node refuses pushes",
-            read: Box::new(move || min_free),
-        },
-        Gauge {
-            name: "disk_free_bytes",
-            help: "Free space on the disk of the data folder",
-            read: Box::new(move || disk.free_bytes().unwrap_or(0)),
-        },
-        Gauge {
-            name: "repositories_bytes",
-            help: "Size of everything that repositories hold, counted once and not for each node",
-            read: Box::new(move || registry.total_size().unwrap_or_default().bytes),
-        },
-        Gauge {
-            name: "repositories_shared_bytes",
-            help: "Size of what more than one repository holds, counted once",
-            read: Box::new(move || shared.total_size().unwrap_or_default().shared_bytes),
-        },
-        Gauge {
-            name: "watchers",
-            help: "Clients that watch for changes on this node",
-            read: Box::new(move || feed.watchers() as u64),
-        },
-    ];
-    let access = guard.access().clone();
-    gauges.push(Gauge {
-        name: "access_next_expiry_timestamp_seconds",
-        help: "When the next robot's token expires, in seconds since the Unix epoch; 0 if none does",
-        read: Box::new(move || access.next_expiry()),
-    });
-    gauges.extend(parts.client_identity.clone().map(|identity| Gauge {
-        name: "tls_certificate_ends_timestamp_seconds",
-        help: "When the client port's certificate expires, in seconds since the Unix epoch",
-        read: Box::new(move || identity.ends_at()),
-    }));
-    gauges.extend(parts.webhook_identity.clone().map(|identity| Gauge {
-        name: "admission_certificate_ends_timestamp_seconds",
-        help: "When the webhooks' certificate expires, in seconds since the Unix epoch",
-        read: Box::new(move || identity.ends_at()),
-    }));
-    let (requests, reviews) = (parts.requests.clone(), parts.admission.metrics.clone());
-    let (secret, upkeep, fetcher) = (parts.secret.clone(), parts.upkeep.clone(), parts.fetcher.clone());
-    Shown {
-        gauges,
-        more: vec![
-            Box::new(move |registry| requests.register(registry)),
-            Box::new(move |registry| reviews.register(registry)),
-            Box::new(move |registry| secret.register(registry)),
-            Box::new(move |registry| fetcher.metrics().register(registry)),
-            Box::new(move |registry| upkeep.scrub().register(registry)),
-        ],
-    }
+    upstream::serve(&node.fetcher, &request, route, payload).await
 }
 
 #[cfg(test)]
 fn openapi() -> utoipa::openapi::OpenApi {
-    App::new().into_utoipa_app().configure(added).split_for_parts().1
+    App::new().into_utoipa_app().configure(api::configure).split_for_parts().1
 }
 
 #[cfg(test)]

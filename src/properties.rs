@@ -9,10 +9,10 @@ use flotilla_storage::{Digest, format};
 use uuid::Uuid;
 
 use crate::admission;
-use crate::blobs;
 use crate::documents::{join, parse_all};
 use crate::oci;
-use crate::peers;
+use crate::peer_api;
+use crate::secret;
 use crate::uploads::upload_id;
 
 /// A request's path: the name of a repository never leads to another folder, and a reference in the path is written as
@@ -84,7 +84,7 @@ pub fn review(bytes: &[u8]) {
 
 /// The range that a peer requests of a blob of this size in bytes.
 pub fn peer_range(text: &str, size: u64) {
-    if let Some(range) = blobs::parse_range(text, size) {
+    if let Some(range) = peer_api::parse_range(text, size) {
         assert!(range.start < range.end && range.end <= size);
     }
 }
@@ -99,7 +99,7 @@ pub fn documents(text: &str) {
 
 /// The secret file of a cluster.
 pub fn secret_file(text: &str) {
-    let _ = peers::Secret::parse(text);
+    let _ = secret::Secret::parse(text);
 }
 
 /// Stored and sent bytes, on their own and as the payload of a valid envelope: whatever can be read is written as the

@@ -44,13 +44,14 @@ use self::liveness::{Liveness, now_ms};
 use self::read_gate::ReadGate;
 use self::receiving::Receiving;
 use crate::member::{Member, NodeId, NodeRecord};
-use crate::network::{CallError, Confirmed, Dialer, Identity, Network, PeerClient, Pong};
+use crate::network::{CallError, Confirmed, Dialer, Identity, Network, Pong, RaftClient};
 use crate::promises::Promises;
 use crate::raft_log::RaftLog;
 use crate::registry::Registry;
 use crate::rules::Rules;
 use crate::state_machine::REQUESTS_WINDOW;
 use crate::state_store::{StateStore, Watches};
+use crate::tasks::Tasks;
 use crate::types::TypeConfig;
 
 /// How long a write or a linearizable read waits for a leader while there is a quorum.
@@ -68,6 +69,10 @@ const SYNC_LIMIT: Duration = Duration::from_secs(5);
 /// The largest lag, in log entries, with which a node may still give promises. This is half of the window in which
 /// collections are remembered, so that a promise stays valid for a while.
 const PROMISE_LAG_MAX: u64 = REQUESTS_WINDOW / 2;
+
+/// The largest lag, in log entries, with which a node still keeps up. Also the number of blobs that it may lack after
+/// it once had all of them.
+const LAG_MAX: u64 = 1000;
 
 /// The Raft group as this node sees it.
 #[derive(Debug, Clone)]
@@ -96,10 +101,10 @@ pub struct RaftStatus {
 /// The registry's Raft group on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
-    inner: Arc<Inner>,
+    inner: Arc<ConsensusInner>,
 }
 
-struct Inner {
+struct ConsensusInner {
     options: Options,
     raft: Raft<TypeConfig, StateStore>,
     registry: Registry,
@@ -108,7 +113,7 @@ struct Inner {
     watches: Watches,
     liveness: Liveness,
     confirmed: Confirmed,
-    client: PeerClient,
+    client: RaftClient,
     /// `None` once this node is stopping.
     queues: RwLock<Option<Queues>>,
     receiving: Mutex<Receiving>,
@@ -117,6 +122,7 @@ struct Inner {
     blobs: parking_lot::Mutex<BlobCounts>,
     /// The fingerprint of the secrets in use.
     secret: AtomicU32,
+    tasks: Tasks,
 }
 
 /// Where requests wait, to be sent to the leader in one call.
@@ -150,7 +156,7 @@ impl Consensus {
         });
         let (log, last_index, (state, metadata, watches)) =
             opened.await.map_err(|problem| StartError::Raft(problem.to_string()))??;
-        let client = PeerClient::new(dialer)?;
+        let client = RaftClient::new(dialer)?;
         let registry = Registry::new(metadata.clone());
         let cluster = registry.cluster_id()?.or(options.cluster_id);
         let confirmed = Confirmed::default();
@@ -181,8 +187,9 @@ impl Consensus {
         }
         raft.runtime_config().elect(true);
         let liveness = Liveness::new(options.node_id, confirmed.clone());
-        tokio::spawn(liveness.clone().run(PeerClient::new(dialer)?, watches.progress.clone()));
-        let inner = Inner {
+        let (tasks, pings) = (Tasks::default(), RaftClient::new(dialer)?);
+        tasks.spawn("pings", |task| liveness.clone().run(pings, watches.progress.clone(), task));
+        let inner = ConsensusInner {
             options,
             raft,
             registry,
@@ -197,13 +204,15 @@ impl Consensus {
             removing: Mutex::default(),
             blobs: parking_lot::Mutex::default(),
             secret: AtomicU32::new(0),
+            tasks,
         };
         let consensus = Self { inner: Arc::new(inner) };
         *consensus.inner.queues.write() = Some(consensus.queues());
-        tokio::spawn(consensus.clone().build_snapshots());
-        tokio::spawn(consensus.clone().compare_states());
-        tokio::spawn(consensus.clone().watch_log());
-        tokio::spawn(consensus.clone().keep_voters(consensus.inner.options.voters_max));
+        let tasks = consensus.tasks();
+        tasks.spawn("snapshots", |task| consensus.clone().build_snapshots(task));
+        tasks.every("state comparison", contradiction::COMPARED_EACH, &consensus, Self::compare_states);
+        tasks.spawn("log report", |task| consensus.clone().watch_log(task));
+        tasks.spawn("voters", |task| consensus.clone().keep_voters(task));
         Ok(consensus)
     }
 
@@ -230,6 +239,11 @@ impl Consensus {
             }
         });
         Queues { reads, proposals }
+    }
+
+    /// The background tasks of the Raft group. They run until [`Consensus::shutdown`].
+    pub fn tasks(&self) -> &Tasks {
+        &self.inner.tasks
     }
 
     /// This node's id.
@@ -472,7 +486,7 @@ impl Consensus {
         &self.inner.removing
     }
 
-    pub(crate) fn client(&self) -> &PeerClient {
+    pub(crate) fn client(&self) -> &RaftClient {
         &self.inner.client
     }
 
@@ -522,6 +536,7 @@ impl Consensus {
         if let Err(problem) = self.inner.raft.shutdown().await {
             tracing::warn!(error = %problem, "raft did not stop cleanly");
         }
+        self.tasks().stop();
         // A disk that hangs must not keep the process from exiting.
         match tokio::time::timeout(SYNC_LIMIT, self.inner.log.sync_committed()).await {
             Ok(Ok(())) => {}

@@ -31,6 +31,7 @@ pub mod state_machine;
 mod state_store;
 #[cfg(test)]
 mod store_tests;
+mod tasks;
 mod types;
 pub mod wire;
 #[cfg(test)]
@@ -53,3 +54,4 @@ pub use records::{
     RepositorySize, TagRecord, TagVersion, TotalSize,
 };
 pub use registry::{Holding, Registry, Replicas, Untagged, Whereabouts};
+pub use tasks::{Task, TaskRecord, Tasks};

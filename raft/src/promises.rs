@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 /// The promises of this node. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Promises {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<PromisesInner>>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct PromisesInner {
     /// The last applied index.
     applied: u64,
     /// Entries up to this one were in the log when the process started. It does not know which promises were made after
@@ -108,7 +108,7 @@ impl Promises {
     }
 
     /// Up to `limit` files that are marked for deletion.
-    pub fn doomed(&self, limit: usize) -> Vec<Digest> {
+    pub fn to_delete(&self, limit: usize) -> Vec<Digest> {
         self.inner.lock().doomed.keys().take(limit).copied().collect()
     }
 
@@ -121,7 +121,7 @@ impl Promises {
     }
 }
 
-impl Inner {
+impl PromisesInner {
     fn kept(&mut self, digest: &Digest) {
         self.doomed.remove(digest);
         self.leaving.remove(digest);
@@ -184,7 +184,7 @@ mod tests {
         promises.applied(4, []);
         assert_eq!(promises.promise(&digest()), 4);
         promises.applied(5, collected(5));
-        assert_eq!(promises.doomed(10), [digest()]);
+        assert_eq!(promises.to_delete(10), [digest()]);
         assert_eq!(promises.remove(&digest(), || ()), Some(()));
     }
 
@@ -197,7 +197,7 @@ mod tests {
         drop(pin);
         promises.applied(6, collected(6));
         promises.applied(7, [File::Named { digest: digest() }]);
-        assert!(promises.doomed(10).is_empty());
+        assert!(promises.to_delete(10).is_empty());
     }
 
     #[test]
@@ -227,8 +227,8 @@ mod tests {
         let promises = Promises::default();
         promises.begin(5);
         promises.applied(5, collected(5));
-        assert!(promises.doomed(10).is_empty());
+        assert!(promises.to_delete(10).is_empty());
         promises.applied(6, collected(6));
-        assert_eq!(promises.doomed(10), [digest()]);
+        assert_eq!(promises.to_delete(10), [digest()]);
     }
 }

@@ -12,7 +12,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::{EntryPayload, Membership};
 
 use crate::member::{NodeId, NodeRecord};
-use crate::network::{Call, Dialer, Identity, PeerClient, Pong};
+use crate::network::{Call, Dialer, Identity, Pong, RaftClient};
 use crate::raft_log::RaftLog;
 use crate::registry::Registry;
 use crate::state_machine::keys;
@@ -71,7 +71,7 @@ pub async fn read_all(dir: &Path) -> Result<Verified, io::Error> {
 pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Duration) -> Result<bool, io::Error> {
     let (_, metadata) = open(dir).await?;
     let stored = Applied::load(|key| metadata.get(key))?.membership;
-    let (membership, client) = (stored.membership(), PeerClient::new(dialer).map_err(io::Error::other)?);
+    let (membership, client) = (stored.membership(), RaftClient::new(dialer).map_err(io::Error::other)?);
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
     let began = Instant::now();
     loop {
@@ -94,7 +94,7 @@ pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Dur
 /// # Errors
 /// The TLS library cannot be set up.
 pub async fn cluster_runs(peers: &[String], dialer: &Dialer, within: Duration) -> Result<bool, io::Error> {
-    let (client, began) = (PeerClient::new(dialer).map_err(io::Error::other)?, Instant::now());
+    let (client, began) = (RaftClient::new(dialer).map_err(io::Error::other)?, Instant::now());
     loop {
         let asked = peers.iter().map(|peer| client.call::<_, Identity>(peer, None, Call::Identity, &(), ANSWER_LIMIT));
         let answers = join_all(asked).await;

@@ -15,7 +15,7 @@ use crate::documents::access::{ANONYMOUS, AccessRules, Permission};
 use crate::documents::account::{Robot, User};
 use crate::documents::issuer::Issuer;
 use crate::kubernetes::ServiceAccount;
-use crate::peers::Secret;
+use crate::secret::Secret;
 
 /// The kinds of documents that are read here.
 pub(super) const KINDS: [&str; 4] = ["access", "user", "robot", "issuer"];

@@ -68,7 +68,7 @@ pub(super) struct Issuers(Arc<Known>);
 
 struct Known {
     kubernetes: Option<Kubernetes>,
-    /// By [`Source::name`]. A document whose URL changes needs other keys.
+    /// By [`KeySource::name`]. A document whose URL changes needs other keys.
     keys: Mutex<HashMap<String, Arc<PublicKeys>>>,
 }
 
@@ -89,7 +89,7 @@ struct Attempt {
 
 /// Where an issuer publishes its keys.
 #[derive(Clone)]
-enum Source {
+enum KeySource {
     /// The URL of an OpenID Connect issuer.
     OpenId(String),
     Kubernetes(Kubernetes),
@@ -108,8 +108,8 @@ impl Issuers {
     /// It is invalid, has expired, or is for another audience.
     pub(super) async fn verify(&self, token: &str, issuer: Option<&Issuer>) -> Result<Verified, LoginError> {
         let source = match (issuer, &self.0.kubernetes) {
-            (Some(issuer), _) => Source::OpenId(issuer.url.clone()),
-            (None, Some(kubernetes)) => Source::Kubernetes(kubernetes.clone()),
+            (Some(issuer), _) => KeySource::OpenId(issuer.url.clone()),
+            (None, Some(kubernetes)) => KeySource::Kubernetes(kubernetes.clone()),
             (None, None) => return Err(refused("its issuer is unknown here")),
         };
         let header = decode_header(token).map_err(|error| refused(reason(&error, "")))?;
@@ -156,7 +156,7 @@ fn reason(error: &TokenError, audience: &str) -> String {
 
 impl PublicKeys {
     /// The key with this id. Tokens need not name it if there is only one.
-    async fn find(self: &Arc<Self>, source: &Source, id: Option<&str>) -> Result<Option<Jwk>, Unreachable> {
+    async fn find(self: &Arc<Self>, source: &KeySource, id: Option<&str>) -> Result<Option<Jwk>, Unreachable> {
         let find = || {
             let known = self.known.lock();
             let (keys, fetched) = known.as_ref()?;
@@ -179,7 +179,7 @@ impl PublicKeys {
     }
 
     /// Fetches the keys, unless somebody tried a moment ago.
-    async fn fetch(&self, source: &Source) -> Result<(), Unreachable> {
+    async fn fetch(&self, source: &KeySource) -> Result<(), Unreachable> {
         let mut tried = self.tried.lock().await;
         if let Some(Attempt { at, is_failed }) = &*tried
             && at.elapsed() < if *is_failed { RETRY_EVERY } else { FETCH_EVERY }
@@ -209,7 +209,7 @@ impl PublicKeys {
 /// An issuer did not answer.
 struct Unreachable;
 
-impl Source {
+impl KeySource {
     fn name(&self) -> &str {
         match self {
             Self::OpenId(url) => url,

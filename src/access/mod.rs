@@ -27,7 +27,7 @@ use uuid::Uuid;
 
 use crate::documents::access::Permission;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
-use crate::peers::{ClusterSecret, Secret};
+use crate::secret::{ClusterSecret, Secret};
 use crate::timestamp::duration;
 pub(crate) use accounts::Reason;
 use accounts::{Accounts, Identity, KINDS};
@@ -74,9 +74,9 @@ pub(crate) enum LoginError {
 
 /// Identifies clients and knows what they may do. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Access(Arc<Inner>);
+pub(crate) struct Access(Arc<AccessInner>);
 
-struct Inner {
+struct AccessInner {
     consensus: Consensus,
     secret: ClusterSecret,
     /// Whether clients must log in. Otherwise, everyone may do everything.
@@ -160,7 +160,7 @@ impl Access {
         is_required: bool,
         kubernetes: Option<Kubernetes>,
     ) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(AccessInner {
             consensus,
             secret,
             is_required,

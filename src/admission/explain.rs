@@ -1,8 +1,8 @@
 //! Explains why an image may run or not, with every policy and rule.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::{HttpRequest, HttpResponse, get, web};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -13,10 +13,7 @@ use super::decide::{Image, Subject, applies, decide, known, pin};
 use super::fetch::fetch;
 use super::hooks::Grounds;
 use crate::documents::policy::{CompiledVerb, Mode, Policy};
-use crate::http::error::{Code, HttpError, blocking};
-use crate::http::freshness::Freshness;
-use crate::http::request::query;
-use crate::http::revision::at_revision;
+use crate::http::error::{HttpError, blocking_http};
 
 /// How long a request waits for a quorum. The webhooks wait as long if the API server has a timeout of five seconds.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -75,34 +72,12 @@ pub(crate) struct FindingExplanation {
     pub(crate) reason: String,
 }
 
-/// Explains whether an image may run in a pod, with the result of each policy and rule.
-#[utoipa::path(
-    params(
-        ("image" = String, Query, description = "The image, written as in a pod"),
-        ("namespace" = String, Query),
-    ),
-    responses((status = 200, body = Explanation, description = "The decision and its reasons"))
-)]
-#[get("/api/v1/admission/explain")]
-pub(crate) async fn explain_image(
-    admission: web::Data<Admission>,
-    request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
-    let wanted = |name: &str| {
-        let missing = || HttpError::bad_request(Code::Unsupported, format!("the query parameter `{name}` is required"));
-        query(&request, name).map(|text| text.into_owned()).ok_or_else(missing)
-    };
-    let (image, namespace) = (wanted("image")?, wanted("namespace")?);
-    let explanation = explained(&admission, namespace, image).await?;
-    Ok(at_revision(explanation.revision, Freshness::Current, &explanation))
-}
-
 /// Explains whether an image may run in a pod of a namespace.
 ///
 /// # Errors
 /// The state cannot be read.
 pub(crate) async fn explained(
-    admission: &web::Data<Admission>,
+    admission: &Arc<Admission>,
     namespace: String,
     image: String,
 ) -> Result<Explanation, HttpError> {
@@ -110,7 +85,7 @@ pub(crate) async fn explained(
     fetch(admission, |_| vec![asked], 2 * PATIENCE).await;
     let is_stale = admission.catch_up(PATIENCE).await;
     let admission = admission.clone();
-    blocking(move || admission.explained(is_stale, &namespace, &image)).await
+    blocking_http(move || admission.explained(is_stale, &namespace, &image)).await
 }
 
 /// Explains the decision on an image in a pod. Its tag is replaced with a digest first, as the webhooks would do it.

@@ -1,5 +1,6 @@
 //! Fetches images of other registries that nobody has pulled yet, so that policies find them here.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::web;
@@ -13,7 +14,7 @@ use crate::documents::images::ImageRules;
 /// Fetches the manifests of the images that `images` returns, if they belong to an upstream. What takes longer than
 /// `limit` is fetched in the background.
 pub(super) async fn fetch(
-    admission: &web::Data<Admission>,
+    admission: &Arc<Admission>,
     images: impl FnOnce(&ImageRules) -> Vec<String> + Send + 'static,
     limit: Duration,
 ) {

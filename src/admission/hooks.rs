@@ -44,14 +44,14 @@ pub(crate) struct Grounds<'a> {
 /// The response to the API server.
 #[derive(Debug, Clone)]
 pub(crate) enum Reply {
-    Review(Box<Answer>),
+    Review(Box<WebhookAnswer>),
     /// HTTP 400: the request is not a review.
     BadRequest(String),
 }
 
 /// A response, with the data for the log and the metrics.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct WebhookAnswer {
     pub(crate) response: AdmissionResponse,
     pub(crate) counted: Answered,
     pub(crate) namespace: String,
@@ -109,7 +109,7 @@ pub(crate) fn answer(webhook: Webhook, grounds: &Grounds<'_>, body: &[u8]) -> Re
         Operation::Connect => "CONNECT",
     };
     let webhook = webhook.name();
-    Ok(Reply::Review(Box::new(Answer {
+    Ok(Reply::Review(Box::new(WebhookAnswer {
         response,
         counted: Answered { webhook, resource: metrics::resource(&resource), operation, decision, mode },
         namespace: subject.namespace,
@@ -159,13 +159,13 @@ fn refused(webhook: Webhook, uid: &str, reason: &str) -> AdmissionResponse {
 }
 
 /// The response if there was no decision in time, or none is possible.
-pub(crate) fn undecided(webhook: Webhook, head: Head, reason: &str) -> Answer {
+pub(crate) fn undecided(webhook: Webhook, head: Head, reason: &str) -> WebhookAnswer {
     let response = refused(webhook, &head.request.uid, reason);
-    Answer { response, ..unreadable(webhook, "", &head, reason) }
+    WebhookAnswer { response, ..unreadable(webhook, "", &head, reason) }
 }
 
 /// The response to a review that is invalid except for its uid.
-fn unreadable(webhook: Webhook, uid: &str, head: &Head, reason: &str) -> Answer {
+fn unreadable(webhook: Webhook, uid: &str, head: &Head, reason: &str) -> WebhookAnswer {
     let HeadOfRequest { operation, namespace, resource, .. } = &head.request;
     let operations = ["CREATE", "UPDATE", "DELETE", "CONNECT"];
     let counted = Answered {
@@ -175,7 +175,7 @@ fn unreadable(webhook: Webhook, uid: &str, head: &Head, reason: &str) -> Answer 
         decision: FAILED,
         mode: "none",
     };
-    Answer {
+    WebhookAnswer {
         response: answer::denied(uid, reason),
         counted,
         namespace: namespace.clone(),
@@ -185,7 +185,7 @@ fn unreadable(webhook: Webhook, uid: &str, head: &Head, reason: &str) -> Answer 
     }
 }
 
-impl Answer {
+impl WebhookAnswer {
     /// The review for the API server. Kubernetes expects the patch in base64, but the crate would write a list of
     /// numbers.
     pub(crate) fn review(&self) -> Value {

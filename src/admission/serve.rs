@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::Admission;
 use super::explain::{Explanation, explain};
 use super::fetch::fetch;
-use super::hooks::{Answer, Grounds, Reply, Webhook, answer, undecided};
+use super::hooks::{Grounds, Reply, Webhook, WebhookAnswer, answer, undecided};
 use super::metrics::{DENIED, Denial};
 use super::review::{Head, Review};
 use super::state::{AsOf, Compiled};
@@ -48,24 +48,18 @@ const ASKED_WITHIN: Duration = Duration::from_secs(60);
 /// The maximum timeout that a client can request (Kubernetes allows 30 s).
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut web::ServiceConfig) {
-    routes
-        .route("/admission/validate", web::post().to(validate))
-        .route("/admission/mutate", web::post().to(mutate))
-        .route("/readyz", web::get().to(readyz));
-}
-
-async fn validate(admission: web::Data<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
+/// The validating webhook.
+pub(crate) async fn validate(admission: Arc<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
     call(Webhook::Validate, &admission, &request, payload).await
 }
 
-async fn mutate(admission: web::Data<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
+/// The mutating webhook.
+pub(crate) async fn mutate(admission: Arc<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
     call(Webhook::Mutate, &admission, &request, payload).await
 }
 
 /// Readiness probe: whether this node can make decisions.
-async fn readyz(admission: web::Data<Admission>) -> HttpResponse {
+pub(crate) async fn readyz(admission: Arc<Admission>) -> HttpResponse {
     if admission.readiness.is_stopping() {
         return HttpResponse::ServiceUnavailable().body("this node is stopping\n");
     }
@@ -80,7 +74,7 @@ async fn readyz(admission: web::Data<Admission>) -> HttpResponse {
 
 async fn call(
     webhook: Webhook,
-    admission: &web::Data<Admission>,
+    admission: &Arc<Admission>,
     request: &HttpRequest,
     payload: web::Payload,
 ) -> HttpResponse {
@@ -122,7 +116,7 @@ async fn call(
 }
 
 async fn decide(
-    admission: &web::Data<Admission>,
+    admission: &Arc<Admission>,
     webhook: Webhook,
     patience: Duration,
     body: Bytes,
@@ -167,7 +161,7 @@ fn deadline(asked: Option<&str>) -> Duration {
     asked.map_or(DEADLINE, |asked| asked.min(TIMEOUT_MAX).mul_f64(SHARE))
 }
 
-fn log(answer: &Answer, took: Duration) {
+fn log(answer: &WebhookAnswer, took: Duration) {
     let response = &answer.response;
     let note = |key: &str| response.audit_annotations.get(key).map(String::as_str).unwrap_or_default();
     tracing::info!(

@@ -11,7 +11,7 @@ use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
 use crate::http::request::query;
 use crate::http::revision::at_revision;
-use crate::oci::Oci;
+use crate::node::Node;
 
 /// Whether an account may do something, and why.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -30,14 +30,10 @@ pub(crate) struct ExplainedAccess {
     responses((status = 200, body = ExplainedAccess)),
 )]
 #[get("/api/v1/access/explain")]
-pub(super) async fn explain_access(
-    guard: web::Data<Guard>,
-    oci: web::Data<Oci>,
-    request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
-    let freshness = oci.catch_up().await?;
-    let explained = explain(&guard, &request).await?;
-    Ok(at_revision(oci.consensus.applied_index(), freshness, &explained))
+pub(super) async fn explain_access(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let explained = explain(&node.guard, &request).await?;
+    Ok(at_revision(node.consensus.applied_index(), freshness, &explained))
 }
 
 /// Explains whether an account may do something, by the parameters of the request.

@@ -6,10 +6,10 @@ use flotilla_raft::rules::glob;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::audit::{Action, AuditFilter, AuditLog, AuditRecord, FOUND_MAX, SearchError, newest};
-use crate::http::error::{Code, HttpError, blocking};
+use crate::audit::{Action, AuditFilter, AuditRecord, FOUND_MAX, SearchError, newest};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query;
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::timestamp::{now, rfc3339};
 
 /// Records of all nodes.
@@ -35,28 +35,20 @@ pub(crate) struct AuditRecords {
     responses((status = 200, body = AuditRecords)),
 )]
 #[get("/api/v1/audit")]
-pub(super) async fn search_audit(
-    log: web::Data<Option<AuditLog>>,
-    oci: web::Data<Oci>,
-    request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().json(search_all(&log, &oci, &request).await?))
+pub(super) async fn search_audit(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    Ok(HttpResponse::Ok().json(search_all(&node, &request).await?))
 }
 
 /// Searches the audit logs of all nodes, by the parameters of the request.
 ///
 /// # Errors
 /// A parameter is invalid, or this node cannot read its log.
-pub(crate) async fn search_all(
-    log: &Option<AuditLog>,
-    oci: &Oci,
-    request: &HttpRequest,
-) -> Result<AuditRecords, HttpError> {
-    let mut records = search(log, request).await?;
-    let (members, own) = (oci.consensus.members(), oci.consensus.node_id());
+pub(crate) async fn search_all(node: &Node, request: &HttpRequest) -> Result<AuditRecords, HttpError> {
+    let mut records = search(node, request).await?;
+    let (members, own) = (node.consensus.members(), node.consensus.node_id());
     let others = members.iter().filter(|member| member.id != own).map(async |member| {
         let path = format!("/audit?{}", request.query_string());
-        oci.blobs.peers().read::<Vec<AuditRecord<'static>>>(member, &path).await.map_err(|error| {
+        node.blobs.peers().read::<Vec<AuditRecord<'static>>>(member, &path).await.map_err(|error| {
             tracing::debug!(%error, "a node did not search its audit log");
             member.record.name.clone()
         })
@@ -76,16 +68,8 @@ pub(crate) async fn search_all(
     Ok(AuditRecords { records: newest(records), is_cut, unreachable })
 }
 
-/// Registers the route for other nodes. The app's data must contain the [`AuditLog`].
-pub(crate) fn configure_peer(services: &mut web::ServiceConfig) {
-    services.service(web::resource("/peer/v1/audit").route(web::get().to(own_audit)));
-}
-
-async fn own_audit(log: web::Data<Option<AuditLog>>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().json(search(&log, &request).await?))
-}
-
-async fn search(log: &Option<AuditLog>, request: &HttpRequest) -> Result<Vec<AuditRecord<'static>>, HttpError> {
+/// Searches this node's audit log.
+pub(crate) async fn search(node: &Node, request: &HttpRequest) -> Result<Vec<AuditRecord<'static>>, HttpError> {
     // Web forms also send the parameters that are empty.
     let parameter = |name| query(request, name).filter(|text| !text.is_empty()).map(|text| text.into_owned());
     let refused = |message: String| HttpError::bad_request(Code::Unsupported, message);
@@ -106,8 +90,8 @@ async fn search(log: &Option<AuditLog>, request: &HttpRequest) -> Result<Vec<Aud
         repository: repository.map_err(|error| refused(format!("repository: {error}")))?,
         action: action.map_err(|_| refused("action must be read, write or refused".to_owned()))?,
     };
-    let Some(log) = log.clone() else { return Ok(Vec::new()) };
-    blocking(move || {
+    let Some(log) = node.audit.clone() else { return Ok(Vec::new()) };
+    blocking_http(move || {
         log.search(&wanted).map_err(|error| match error {
             SearchError::Busy => HttpError::busy(error.to_string()),
             SearchError::Io(error) => {

@@ -8,9 +8,10 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use super::repositories::{Sort, first_by};
 use super::status::{Blobs, ClusterStatus, Leader, NodeStatus, Role};
 use crate::cluster::recovery::is_recovery_requested;
-use crate::http::error::{HttpError, blocking};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
-use crate::oci::Oci;
+use crate::node::Node;
+use crate::node_id::node_id_text;
 use crate::timestamp::rfc3339;
 
 /// The most growing repositories in the state of the cluster.
@@ -37,17 +38,13 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     ),
 )]
 #[get("/api/v1/cluster")]
-async fn cluster(
-    consensus: web::Data<Consensus>,
-    oci: web::Data<Oci>,
-    request: HttpRequest,
-) -> Result<web::Json<ClusterStatus>, HttpError> {
+async fn cluster(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<ClusterStatus>, HttpError> {
     if query(&request, "current").is_some_and(|current| current == "true") {
-        consensus.read_barrier().await?;
+        node.consensus.read_barrier().await?;
     }
-    let config = oci.config.clone();
-    let recovers = blocking(move || Ok::<_, HttpError>(is_recovery_requested(&config.data_dir))).await?;
-    Ok(web::Json(ClusterStatus { recovers, ..status(&consensus).await? }))
+    let config = node.config.clone();
+    let recovers = blocking_http(move || Ok::<_, HttpError>(is_recovery_requested(&config.data_dir))).await?;
+    Ok(web::Json(ClusterStatus { recovers, ..status(&node.consensus).await? }))
 }
 
 /// Completes the upgrade to a new release. Older releases can no longer be used afterwards.
@@ -56,8 +53,8 @@ async fn cluster(
     (status = 503, description = "Not all members run the new release yet, or there is no quorum"),
 ))]
 #[post("/api/v1/cluster/upgrade")]
-async fn upgrade(consensus: web::Data<Consensus>) -> Result<HttpResponse, HttpError> {
-    consensus.upgrade().await.map_err(|reason| HttpError::unavailable(format!("cannot upgrade yet: {reason}")))?;
+async fn upgrade(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    node.consensus.upgrade().await.map_err(|reason| HttpError::unavailable(format!("cannot upgrade yet: {reason}")))?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -70,11 +67,11 @@ pub(crate) async fn status(consensus: &Consensus) -> Result<ClusterStatus, HttpE
     let cluster_id = consensus.registry().cluster_id()?.ok_or_else(none_yet)?;
     let mut status = state(consensus, cluster_id.to_string());
     status.upgrade = consensus.upgrade_waits_for();
-    status.responded = shown(consensus.node_id());
+    status.responded = node_id_text(consensus.node_id());
     status.level = consensus.level();
     (status.log_term, status.log_index) = consensus.status().log_end;
     let consensus = consensus.clone();
-    (status.last_change, status.growing) = blocking(move || {
+    (status.last_change, status.growing) = blocking_http(move || {
         let registry = consensus.registry();
         let enough = GROWTH_MIN.max(registry.total_size()?.bytes / GROWTH_PART);
         let (mut most, _) = first_by(registry, consensus.now_ms(), None, GROWING_MAX, |_| true, Sort::Growth)?;
@@ -93,19 +90,20 @@ fn state(consensus: &Consensus, cluster_id: String) -> ClusterStatus {
     let name = |id: NodeId| {
         members.iter().find(|member| member.id == id).map_or_else(String::new, |member| member.record.name.clone())
     };
-    let mut nodes: Vec<_> = members.iter().map(|member| node(consensus, member, leader, raft.commit_index)).collect();
+    let mut nodes: Vec<_> =
+        members.iter().map(|member| node_status(consensus, member, leader, raft.commit_index)).collect();
     nodes.sort_by(|one: &NodeStatus, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
     ClusterStatus::new(
         cluster_id,
         raft.term,
         raft.commit_index,
-        leader.map(|id| Leader { id: shown(id), name: name(id) }),
+        leader.map(|id| Leader { id: node_id_text(id), name: name(id) }),
         nodes,
         consensus.fewest_replicas(),
     )
 }
 
-fn node(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_index: u64) -> NodeStatus {
+fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_index: u64) -> NodeStatus {
     let pong = consensus.pong_of(member.id);
     let role = match member.voter {
         true if leader == Some(member.id) => Role::Leader,
@@ -113,7 +111,7 @@ fn node(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_i
         false => Role::Learner,
     };
     NodeStatus {
-        id: shown(member.id),
+        id: node_id_text(member.id),
         name: member.record.name.clone(),
         url: member.record.url.clone(),
         role,
@@ -139,9 +137,4 @@ fn node(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_i
         clock_off_ms: consensus.clock_off_ms(member.id),
         secret: pong.map(|pong| format!("{:08x}", pong.secret)),
     }
-}
-
-/// A node id as it is displayed, and used in JSON.
-pub(crate) fn shown(id: NodeId) -> String {
-    format!("{id:012x}")
 }

@@ -15,17 +15,18 @@ use crate::documents::access::Permission;
 use crate::documents::account::is_account;
 use crate::documents::{self, CHANGE_MAX, Document, parse_all, parse_stored};
 use crate::http::body::read_body;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
 use crate::http::revision::{self, answer, at_revision};
-use crate::oci::{Oci, past};
+use crate::node::Node;
+use crate::oci::past;
 use crate::timestamp::rfc3339;
 
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
 
-/// Registers the routes. The app data must contain [`Oci`].
+/// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes
         .service(list_documents)
@@ -101,10 +102,10 @@ pub(crate) struct DocumentRollback {
     responses((status = 200, body = DocumentVersions)),
 )]
 #[get("/api/v1/documents")]
-async fn list_documents(oci: web::Data<Oci>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let freshness = oci.catch_up().await?;
-    let (registry, revision) = (oci.consensus.registry().clone(), wanted_revision(&oci, &request).await?);
-    let versions = blocking(move || {
+async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let (registry, revision) = (node.consensus.registry().clone(), wanted_revision(&node, &request).await?);
+    let versions = blocking_http(move || {
         let names = registry.document_names()?.into_iter();
         let in_force = names.map(|name| Ok(registry.document_at(&name, revision)?.map(|found| listed(name, found))));
         in_force.filter_map(Result::transpose).collect::<Result<Vec<_>, StorageError>>()
@@ -133,16 +134,16 @@ async fn list_documents(oci: web::Data<Oci>, request: HttpRequest) -> Result<Htt
 )]
 #[put("/api/v1/documents")]
 async fn put_documents(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let expected = revision::expected(&request)?;
-    let mut memory = oci.bodies.share();
-    let body = read_body(&request, payload, CHANGE_MAX as u64, oci.config.body_timeout, &mut memory).await?;
-    let memory = oci.memory_to_read(body.len()).await?;
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await?;
+    let memory = node.oci.memory_to_read(body.len()).await?;
     let parse = if query(&request, "restore").is_some_and(|value| value == "true") { parse_stored } else { parse_all };
-    let documents = blocking(move || {
+    let documents = blocking_http(move || {
         let _memory = memory;
         let text = std::str::from_utf8(&body).map_err(|_| refused("the documents must be UTF-8"))?;
         match parse(text).map_err(refused)? {
@@ -151,7 +152,7 @@ async fn put_documents(
         }
     })
     .await?;
-    put_all(&oci, documents, expected).await.map(changed)
+    put_all(&node, documents, expected).await.map(changed)
 }
 
 /// Returns a document as it was written.
@@ -169,7 +170,7 @@ async fn put_documents(
 )]
 #[get("/api/v1/documents/{kind}/{name}")]
 async fn get_document(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
@@ -177,9 +178,9 @@ async fn get_document(
     if is_account(&name) && !client(&request)?.may(Permission::Admin, None) {
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "only administrators can read accounts"));
     }
-    let freshness = oci.catch_up().await?;
-    let revision = wanted_revision(&oci, &request).await?;
-    let (began, text) = text_at(&oci, &name, revision).await?.ok_or_else(|| freshness.missing(unknown(&name)))?;
+    let freshness = node.catch_up().await?;
+    let revision = wanted_revision(&node, &request).await?;
+    let (began, text) = text_at(&node, &name, revision).await?.ok_or_else(|| freshness.missing(unknown(&name)))?;
     let mut answer = answer(began, freshness);
     answer.insert_header((ETAG, revision::etag(began))).insert_header((CONTENT_TYPE, "application/yaml"));
     Ok(answer.body(text))
@@ -200,12 +201,12 @@ async fn get_document(
 )]
 #[delete("/api/v1/documents/{kind}/{name}")]
 async fn delete_document(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
     let (document, expected) = (name(path)?, revision::expected(&request)?);
-    let revision = change(&oci, documents::delete(document.clone(), expected.map(DocumentCondition::At))).await?;
+    let revision = change(&node, documents::delete(document.clone(), expected.map(DocumentCondition::At))).await?;
     Ok(changed(vec![ChangedDocument { document, revision, result: DocumentResult::Deleted }]))
 }
 
@@ -218,11 +219,12 @@ async fn delete_document(
     )
 )]
 #[get("/api/v1/documents/{kind}/{name}/history")]
-async fn document_history(oci: web::Data<Oci>, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpError> {
+async fn document_history(node: web::Data<Node>, path: web::Path<(String, String)>) -> Result<HttpResponse, HttpError> {
     let name = name(path)?;
-    let freshness = oci.catch_up().await?;
-    let (registry, revision, wanted) = (oci.consensus.registry().clone(), oci.consensus.applied_index(), name.clone());
-    let versions = blocking(move || {
+    let freshness = node.catch_up().await?;
+    let (registry, revision, wanted) =
+        (node.consensus.registry().clone(), node.consensus.applied_index(), name.clone());
+    let versions = blocking_http(move || {
         let (mut versions, mut before) = (Vec::new(), None);
         // Versions are read one by one, so that only one text is in memory at a time.
         while let Some(found) = registry.document_version(&wanted, before)? {
@@ -254,39 +256,39 @@ async fn document_history(oci: web::Data<Oci>, path: web::Path<(String, String)>
 )]
 #[post("/api/v1/documents/{kind}/{name}/rollback")]
 async fn roll_document_back(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     path: web::Path<(String, String)>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let (name, expected) = (name(path)?, revision::expected(&request)?);
-    let mut memory = oci.bodies.share();
-    let body = read_body(&request, payload, ROLLBACK_MAX, oci.config.body_timeout, &mut memory).await?;
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, ROLLBACK_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(DocumentRollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"revision\": N}}: {error}")))?;
-    past::come(&oci, revision).await?;
+    past::wait_for(&node.oci, revision).await?;
     let missing = || HttpError::not_found(Code::Unsupported, format!("{name} did not exist at revision {revision}"));
-    let (_, text) = text_at(&oci, &name, revision).await?.ok_or_else(missing)?;
-    let documents = blocking(move || parse_stored(&text).map_err(refused)).await?;
-    put_all(&oci, documents, expected).await.map(changed)
+    let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(missing)?;
+    let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
+    put_all(&node, documents, expected).await.map(changed)
 }
 
 /// Changes documents, and waits until no reachable node uses the former ones: somebody may just have lost a permission.
-pub(super) async fn change(oci: &Oci, command: Command) -> Result<u64, HttpError> {
-    let revision = propose(oci, command).await?;
-    oci.consensus.wait_applied_everywhere(revision).await;
+pub(super) async fn change(node: &Node, command: Command) -> Result<u64, HttpError> {
+    let revision = propose(node, command).await?;
+    node.consensus.wait_applied_everywhere(revision).await;
     Ok(revision)
 }
 
 /// Applies the documents that differ from the versions in force.
 pub(super) async fn put_all(
-    oci: &Oci,
+    node: &Node,
     documents: Vec<Document>,
     expected: Option<u64>,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
-    oci.consensus.read_barrier().await?;
-    let (registry, revision) = (oci.consensus.registry().clone(), oci.consensus.applied_index());
-    let (mut changes, differing) = blocking(move || {
+    node.consensus.read_barrier().await?;
+    let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let (mut changes, differing) = blocking_http(move || {
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
         for document in documents {
             let present = registry.document_at(&document.name, revision)?;
@@ -308,8 +310,8 @@ pub(super) async fn put_all(
     })
     .await?;
     if let Some(level) = differing.iter().map(|document| document.level).max() {
-        super::require_level(oci, level).await?;
-        let revision = change(oci, documents::put(differing, expected.map(DocumentCondition::At))).await?;
+        super::require_level(node, level).await?;
+        let revision = change(node, documents::put(differing, expected.map(DocumentCondition::At))).await?;
         let differing = changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged);
         differing.for_each(|change| change.revision = revision);
     }
@@ -322,17 +324,21 @@ fn changed(changes: Vec<ChangedDocument>) -> HttpResponse {
 }
 
 /// The revision in the query of the request, or else the newest one.
-async fn wanted_revision(oci: &Oci, request: &HttpRequest) -> Result<u64, HttpError> {
-    let Some(text) = query(request, "revision") else { return Ok(oci.consensus.applied_index()) };
+async fn wanted_revision(node: &Node, request: &HttpRequest) -> Result<u64, HttpError> {
+    let Some(text) = query(request, "revision") else { return Ok(node.consensus.applied_index()) };
     let revision = text.parse().map_err(|_| refused("revision must be a number"))?;
-    past::come(oci, revision).await?;
+    past::wait_for(&node.oci, revision).await?;
     Ok(revision)
 }
 
 /// The text that was in force at a revision, with the revision at which it took effect.
-pub(super) async fn text_at(oci: &Oci, name: &DocumentName, revision: u64) -> Result<Option<(u64, String)>, HttpError> {
-    let (registry, name) = (oci.consensus.registry().clone(), name.clone());
-    let found = blocking(move || registry.document_at(&name, revision)).await?;
+pub(super) async fn text_at(
+    node: &Node,
+    name: &DocumentName,
+    revision: u64,
+) -> Result<Option<(u64, String)>, HttpError> {
+    let (registry, name) = (node.consensus.registry().clone(), name.clone());
+    let found = blocking_http(move || registry.document_at(&name, revision)).await?;
     Ok(found.and_then(|(began, version)| Some((began, version.text?))))
 }
 

@@ -12,12 +12,14 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use super::documents::{ChangedDocument, DocumentRollback, ROLLBACK_MAX, change, put_all, refused, text_at, unknown};
 use crate::documents::policy::Policy;
 use crate::documents::{self, CHANGE_MAX, join, parse_all, parse_stored, split, yaml};
+use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
 use crate::http::decimal;
-use crate::http::error::{HttpError, blocking};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
-use crate::http::revision::{self, FLOTILLA_REVISION, answer, at_revision};
-use crate::oci::{Oci, past};
+use crate::http::revision::{self, answer, at_revision};
+use crate::node::Node;
+use crate::oci::past;
 use crate::timestamp::rfc3339;
 
 const SETTINGS: &str = "settings/default";
@@ -40,28 +42,28 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
         .route("/api/v1/policies/{name}/rollback", web::post().to(roll_policy_back));
 }
 
-async fn get_settings(oci: web::Data<Oci>) -> Result<HttpResponse, HttpError> {
-    let freshness = oci.catch_up().await?;
-    let found = text_at(&oci, &SETTINGS.parse()?, oci.consensus.applied_index()).await?;
+async fn get_settings(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let found = text_at(&node, &SETTINGS.parse()?, node.consensus.applied_index()).await?;
     let (began, text) = found.unwrap_or_default();
-    let settings = blocking(move || former_settings(&text)).await?;
+    let settings = blocking_http(move || former_settings(&text)).await?;
     Ok(answer(began, freshness).insert_header((ETAG, revision::etag(began))).json(settings))
 }
 
 async fn put_settings(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let body = text(&oci, &request, payload).await?;
-    let settings = blocking(move || current_settings(&body)).await?;
-    put(&oci, &request, settings).await
+    let body = text(&node, &request, payload).await?;
+    let settings = blocking_http(move || current_settings(&body)).await?;
+    put(&node, &request, settings).await
 }
 
-async fn list_policies(oci: web::Data<Oci>) -> Result<HttpResponse, HttpError> {
-    let freshness = oci.catch_up().await?;
-    let (registry, revision) = (oci.consensus.registry().clone(), oci.consensus.applied_index());
-    let policies = blocking(move || {
+async fn list_policies(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let policies = blocking_http(move || {
         let mut policies = Vec::new();
         for name in registry.document_names()?.into_iter().filter(|name| name.kind() == "policy") {
             let Some((began, version)) = registry.document_at(&name, revision)? else { continue };
@@ -81,31 +83,31 @@ async fn list_policies(oci: web::Data<Oci>) -> Result<HttpResponse, HttpError> {
 }
 
 async fn get_policy(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
 ) -> Result<HttpResponse, HttpError> {
     let name = policy(&name)?;
-    let freshness = oci.catch_up().await?;
+    let freshness = node.catch_up().await?;
     let revision = match query(&request, "revision") {
         Some(text) => text.parse().map_err(|_| refused("revision must be a number"))?,
-        None => oci.consensus.applied_index(),
+        None => node.consensus.applied_index(),
     };
-    let (began, text) = text_at(&oci, &name, revision).await?.ok_or_else(|| freshness.missing(unknown(&name)))?;
+    let (began, text) = text_at(&node, &name, revision).await?.ok_or_else(|| freshness.missing(unknown(&name)))?;
     let mut answer = answer(began, freshness);
     answer.insert_header((ETAG, revision::etag(began))).insert_header((CONTENT_TYPE, "application/yaml"));
     Ok(answer.body(without_kind(&text)))
 }
 
 async fn put_policy(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let name = policy(&name)?;
-    let body = text(&oci, &request, payload).await?;
-    let document = blocking(move || {
+    let body = text(&node, &request, payload).await?;
+    let document = blocking_http(move || {
         let document = with_kind(&body);
         match parse_all(&document).map_err(refused)?.as_slice() {
             [policy] if policy.name == name => Ok(document),
@@ -114,26 +116,26 @@ async fn put_policy(
         }
     })
     .await?;
-    put(&oci, &request, document).await
+    put(&node, &request, document).await
 }
 
 async fn delete_policy(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
 ) -> Result<HttpResponse, HttpError> {
     let condition = revision::expected(&request)?.map(DocumentCondition::At);
-    Ok(done(change(&oci, documents::delete(policy(&name)?, condition)).await?))
+    Ok(done(change(&node, documents::delete(policy(&name)?, condition)).await?))
 }
 
-async fn policy_history(oci: web::Data<Oci>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
+async fn policy_history(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     let document = policy(&name)?;
-    let freshness = oci.catch_up().await?;
+    let freshness = node.catch_up().await?;
     let (registry, revision, wanted) =
-        (oci.consensus.registry().clone(), oci.consensus.applied_index(), document.clone());
+        (node.consensus.registry().clone(), node.consensus.applied_index(), document.clone());
     // There can be 100 texts.
-    let memory = oci.memory_to_read(2 * CHANGE_MAX).await?;
-    let history = blocking(move || {
+    let memory = node.oci.memory_to_read(2 * CHANGE_MAX).await?;
+    let history = blocking_http(move || {
         let _memory = memory;
         let (mut history, mut before) = (Vec::new(), None);
         while let Some((began, version)) = registry.document_version(&wanted, before)? {
@@ -151,39 +153,39 @@ async fn policy_history(oci: web::Data<Oci>, name: web::Path<String>) -> Result<
 }
 
 async fn roll_policy_back(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let (name, expected) = (policy(&name)?, revision::expected(&request)?);
-    let mut memory = oci.bodies.share();
-    let body = read_body(&request, payload, ROLLBACK_MAX, oci.config.body_timeout, &mut memory).await?;
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, ROLLBACK_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(DocumentRollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"revision\": N}}: {error}")))?;
-    past::come(&oci, revision).await?;
-    let (_, text) = text_at(&oci, &name, revision).await?.ok_or_else(|| unknown(&name))?;
-    let documents = blocking(move || parse_stored(&text).map_err(refused)).await?;
-    Ok(done(revision_of(&put_all(&oci, documents, expected).await?)))
+    past::wait_for(&node.oci, revision).await?;
+    let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(|| unknown(&name))?;
+    let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
+    Ok(done(revision_of(&put_all(&node, documents, expected).await?)))
 }
 
 /// Reads a document from the body of a request.
-async fn text(oci: &Oci, request: &HttpRequest, payload: web::Payload) -> Result<String, HttpError> {
-    let mut memory = oci.bodies.share();
-    let body = read_body(request, payload, CHANGE_MAX as u64, oci.config.body_timeout, &mut memory).await?;
+async fn text(node: &Node, request: &HttpRequest, payload: web::Payload) -> Result<String, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await?;
     String::from_utf8(body.into()).map_err(|_| refused("the document must be UTF-8"))
 }
 
 /// Applies a document with its `kind`.
-async fn put(oci: &Oci, request: &HttpRequest, document: String) -> Result<HttpResponse, HttpError> {
+async fn put(node: &Node, request: &HttpRequest, document: String) -> Result<HttpResponse, HttpError> {
     let expected = revision::expected(request)?;
-    let memory = oci.memory_to_read(document.len()).await?;
-    let documents = blocking(move || {
+    let memory = node.oci.memory_to_read(document.len()).await?;
+    let documents = blocking_http(move || {
         let _memory = memory;
         parse_all(&document).map_err(refused)
     })
     .await?;
-    Ok(done(revision_of(&put_all(oci, documents, expected).await?)))
+    Ok(done(revision_of(&put_all(node, documents, expected).await?)))
 }
 
 fn revision_of(changes: &[ChangedDocument]) -> u64 {

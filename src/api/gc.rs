@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::timestamp::rfc3339;
-use crate::upkeep::{CollectError, Upkeep};
+use crate::upkeep::CollectError;
 
 /// The maximum number of entries in a plan.
 const PLAN_MAX: usize = 1000;
@@ -110,7 +110,7 @@ pub(crate) struct RepositoryUse {
     pub(crate) used_by: Vec<String>,
 }
 
-/// Registers the routes. The app data must contain [`Oci`].
+/// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes.service(plan).service(collect).service(explain);
 }
@@ -138,12 +138,12 @@ fn kept(former: &FormerManifest, rules: &Rules) -> Unused {
 /// Lists unused data, and when it will be deleted.
 #[utoipa::path(responses((status = 200, body = GcPlan, description = "The unused data")))]
 #[get("/api/v1/gc/plan")]
-async fn plan(oci: web::Data<Oci>) -> Result<HttpResponse, HttpError> {
-    let freshness = oci.catch_up().await?;
-    let (registry, revision) = (oci.consensus.registry().clone(), oci.consensus.applied_index());
-    let rules = oci.consensus.rules();
+async fn plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let rules = node.consensus.rules();
     let grace_ms = rules.garbage_grace_ms();
-    let plan = blocking(move || {
+    let plan = blocking_http(move || {
         // Read one more than the limit, to find out whether there are more.
         let mut found = registry.garbage(PLAN_MAX + 1)?;
         let more = found.len() > PLAN_MAX;
@@ -175,10 +175,10 @@ async fn plan(oci: web::Data<Oci>) -> Result<HttpResponse, HttpError> {
     (status = 503, description = "No quorum"),
 ))]
 #[post("/api/v1/gc/run")]
-async fn collect(oci: web::Data<Oci>, upkeep: web::Data<Upkeep>) -> Result<HttpResponse, HttpError> {
-    let (collected, revision) = upkeep.collect().await?;
+async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let (collected, revision) = node.upkeep.collect().await?;
     // The client may check the result next, possibly on another node.
-    oci.consensus.wait_applied_everywhere(revision).await;
+    node.consensus.wait_applied_everywhere(revision).await;
     let report = GcReport {
         untagged_manifests: collected.untagged,
         former_manifests: collected.manifests,
@@ -199,17 +199,17 @@ async fn collect(oci: web::Data<Oci>, upkeep: web::Data<Upkeep>) -> Result<HttpR
     )
 )]
 #[get("/api/v1/gc/blobs/{digest}")]
-async fn explain(oci: web::Data<Oci>, digest: web::Path<String>) -> Result<HttpResponse, HttpError> {
+async fn explain(node: web::Data<Node>, digest: web::Path<String>) -> Result<HttpResponse, HttpError> {
     let digest: Digest = digest.parse()?;
-    let freshness = oci.catch_up().await?;
-    let (registry, revision) = (oci.consensus.registry().clone(), oci.consensus.applied_index());
-    let found = blocking(move || registry.whereabouts(&digest, PLACES_MAX)).await?;
+    let freshness = node.catch_up().await?;
+    let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let found = blocking_http(move || registry.whereabouts(&digest, PLACES_MAX)).await?;
     let unknown = || {
         let message = format!("{digest} is not in any repository");
         HttpError::not_found(Code::BlobUnknown, message).revision(revision)
     };
     let (size, unused_since) = found.blob.ok_or_else(|| freshness.missing(unknown()))?;
-    let rules = oci.consensus.rules();
+    let rules = node.consensus.rules();
     let grace_ms = rules.garbage_grace_ms();
     let repository_use = |place: Holding| {
         let uses = place.link.as_ref().map_or(0, |link| link.uses);

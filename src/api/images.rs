@@ -16,11 +16,12 @@ use utoipa::ToSchema;
 use crate::access::Client;
 use crate::documents::access::Permission;
 use crate::http::checked;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{client, query};
 use crate::http::revision::answer;
+use crate::node::Node;
 use crate::oci::extract::encoded;
-use crate::oci::{Oci, manifests, past};
+use crate::oci::{manifests, past};
 use crate::timestamp::rfc3339;
 
 /// The maximum number of tags and manifests on a page.
@@ -168,21 +169,21 @@ struct Rows {
     )
 )]
 #[get("/api/v1/images")]
-pub(super) async fn list_images(oci: web::Data<Oci>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let pattern = query(&request, "repository").unwrap_or("**".into()).into_owned();
     let wanted =
         glob(&pattern).map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let after = query(&request, "after").map(|text| text.parse()).transpose()?;
     let only_tags = query(&request, "manifests").is_some_and(|wanted| wanted == "false");
-    let freshness = oci.catch_up().await?;
-    let revision = past::revision(&oci, &request).await?.unwrap_or(oci.consensus.applied_index());
-    let (registry, client) = (oci.consensus.registry().clone(), client(&request)?);
-    let rows = blocking(move || read(&registry, revision, after, &wanted, only_tags, &client)).await?;
-    past::still_kept(&oci, revision)?;
+    let freshness = node.catch_up().await?;
+    let revision = past::revision(&node.oci, &request).await?.unwrap_or(node.consensus.applied_index());
+    let (registry, client) = (node.consensus.registry().clone(), client(&request)?);
+    let rows = blocking_http(move || read(&registry, revision, after, &wanted, only_tags, &client)).await?;
+    past::still_kept(&node.oci, revision)?;
 
     let mut images = Images { revision, tags: rows.tags, manifests: Vec::with_capacity(rows.manifests.len()) };
     for FoundManifest { repository, digest, record, blobs } in rows.manifests {
-        let content = match manifests::bytes(&oci, &digest, &record).await {
+        let content = match manifests::bytes(&node.oci, &digest, &record).await {
             Ok(bytes) => Some(STANDARD.encode(bytes)),
             // The other images can still be exported.
             Err(error) if error.error_response().status() == StatusCode::SERVICE_UNAVAILABLE => None,
@@ -200,7 +201,7 @@ pub(super) async fn list_images(oci: web::Data<Oci>, request: HttpRequest) -> Re
         response.insert_header(("link", checked(format_args!("<{path}>; rel=\"next\""))));
     }
     let body = serde_json::to_vec(&images).map_err(|_| HttpError::internal())?;
-    Ok(response.content_type("application/json").body(oci.lists.share().hold(body)?))
+    Ok(response.content_type("application/json").body(node.oci.lists.share().hold(body)?))
 }
 
 /// Reads the state for one page.

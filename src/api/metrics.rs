@@ -1,50 +1,27 @@
 //! `GET /metrics`, in the OpenMetrics text form. Names are permanent: add, never reuse.
 
 use actix_web::{HttpResponse, get, web};
-use flotilla_raft::Consensus;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::http::error::{HttpError, blocking};
-
-/// A metric of another part of the node.
-pub(crate) struct Gauge {
-    /// Its name, without the prefix.
-    pub(crate) name: &'static str,
-    /// The help text.
-    pub(crate) help: &'static str,
-    /// Reads the value when the metrics are requested; may wait for the disk.
-    pub(crate) read: Box<dyn Fn() -> u64 + Send + Sync>,
-}
-
-/// Adds metrics to the registry.
-pub(crate) type Register = Box<dyn Fn(&mut Registry) + Send + Sync>;
-
-/// The metrics of the other parts of the node.
-#[derive(Default)]
-pub(crate) struct Shown {
-    pub(crate) gauges: Vec<Gauge>,
-    /// Adds metrics that have labels.
-    pub(crate) more: Vec<Register>,
-}
+use crate::http::error::{HttpError, blocking_http};
+use crate::node::Node;
 
 /// Returns metrics in the OpenMetrics format.
 #[utoipa::path(responses(
     (status = 200, content_type = "application/openmetrics-text", description = "All metrics of this node"),
 ))]
 #[get("/metrics")]
-pub(super) async fn metrics_page(
-    consensus: web::Data<Consensus>,
-    shown: web::Data<Shown>,
-) -> Result<HttpResponse, HttpError> {
-    let page = blocking(move || Ok::<_, HttpError>(page(&consensus, &shown))).await?;
+pub(super) async fn metrics_page(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let page = blocking_http(move || Ok::<_, HttpError>(page(&node))).await?;
     Ok(HttpResponse::Ok().content_type("application/openmetrics-text; version=1.0.0; charset=utf-8").body(page))
 }
 
 /// The metrics of this node, read now. Blocks.
-fn page(consensus: &Consensus, shown: &Shown) -> String {
+fn page(node: &Node) -> String {
+    let consensus = &node.consensus;
     let mut registry = Registry::with_prefix("flotilla");
     let raft = consensus.status();
     let [built, sent, installed] = raft.snapshots;
@@ -74,16 +51,45 @@ fn page(consensus: &Consensus, shown: &Shown) -> String {
         );
         gauge("blobs_nowhere", "Missing blob files that no reachable node could provide", own.blobs.nowhere);
     }
-    shown.gauges.iter().for_each(|more| gauge(more.name, more.help, (more.read)()));
+    gauges_of_parts(node, gauge);
     registry.register_with_unit("raft_log", "Size of the log", Unit::Bytes, ConstGauge::new(raft.log_bytes as i64));
     let mut counter = |name: &str, help: &str, value: u64| registry.register(name, help, ConstCounter::new(value));
     counter("raft_log_syncs", "Syncs of the log to the disk", raft.log_syncs);
     counter("raft_snapshots_built", "Snapshots built by this node", built);
     counter("raft_snapshots_sent", "Snapshots sent to followers", sent);
     counter("raft_snapshots_installed", "Snapshots installed from a leader", installed);
-    shown.more.iter().for_each(|register| register(&mut registry));
+    node.requests.register(&mut registry);
+    node.admission.metrics.register(&mut registry);
+    node.secret.register(&mut registry);
+    node.fetcher.metrics().register(&mut registry);
+    node.upkeep.scrub().register(&mut registry);
     let mut page = String::new();
     // Writing into a String does not fail.
     let _ = encode(&mut page, &registry);
     page
+}
+
+fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
+    let (disk, copies) = (node.blobs.disk(), node.blobs.copies().len() as u64);
+    gauge("http_requests_in_flight", "Requests in progress on the client port", node.readiness.in_flight() as u64);
+    gauge("upload_sessions", "Upload sessions open on this node", node.uploads.len() as u64);
+    gauge("upload_copies", "Copies on this node of upload sessions that belong to other nodes", copies);
+    gauge("staging_bytes", "Bytes of unfinished uploads on this node's disk", disk.staging_bytes());
+    gauge("disk_min_free_bytes", "Free space below which this node refuses pushes", node.config.min_free.as_u64());
+    gauge("disk_free_bytes", "Free space on the disk of the data folder", disk.free_bytes().unwrap_or(0));
+    let size = node.consensus.registry().total_size().unwrap_or_default();
+    let help = "Size of everything that repositories hold, counted once and not for each node";
+    gauge("repositories_bytes", help, size.bytes);
+    gauge("repositories_shared_bytes", "Size of what more than one repository holds, counted once", size.shared_bytes);
+    gauge("watchers", "Clients that watch for changes on this node", node.feed.watchers() as u64);
+    let help = "When the next robot's token expires, in seconds since the Unix epoch; 0 if none does";
+    gauge("access_next_expiry_timestamp_seconds", help, node.guard.access().next_expiry());
+    if let Some(certificate) = &node.certificates.clients {
+        let help = "When the client port's certificate expires, in seconds since the Unix epoch";
+        gauge("tls_certificate_ends_timestamp_seconds", help, certificate.ends_at());
+    }
+    if let Some(certificate) = &node.certificates.webhooks {
+        let help = "When the webhooks' certificate expires, in seconds since the Unix epoch";
+        gauge("admission_certificate_ends_timestamp_seconds", help, certificate.ends_at());
+    }
 }

@@ -2,12 +2,10 @@
 //! changes, documents, access, garbage collection, scrubs and the cluster. Also the probes and metrics.
 
 pub(crate) mod access;
-mod audience;
+mod admission;
 pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod documents;
-pub(crate) mod event;
-mod feed;
 pub(crate) mod former;
 pub(crate) mod gc;
 pub(crate) mod images;
@@ -29,12 +27,11 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use uuid::Uuid;
 
 use crate::http::error::HttpError;
-use crate::oci::Oci;
+use crate::node::Node;
 
-pub(crate) use feed::Feed;
-
-/// Registers the routes. The app data must contain [`Oci`].
+/// Registers the routes that Flotilla adds to those of the specification. The OpenAPI document describes them.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+    routes.service(admission::explain_image);
     probes::configure(routes);
     cluster::configure(routes);
     routes.service(metrics::metrics_page);
@@ -56,9 +53,9 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 ///
 /// # Errors
 /// The change was refused, or 503 without a quorum, or as long as some nodes run a release that does not know it.
-async fn propose(oci: &Oci, command: Command) -> Result<u64, HttpError> {
-    require_level(oci, command.level()).await?;
-    let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
+async fn propose(node: &Node, command: Command) -> Result<u64, HttpError> {
+    require_level(node, command.level()).await?;
+    let answer = node.consensus.propose(Uuid::new_v4(), command).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     Ok(answer.revision)
 }
@@ -67,8 +64,8 @@ async fn propose(oci: &Oci, command: Command) -> Result<u64, HttpError> {
 ///
 /// # Errors
 /// 503 as long as some nodes run an earlier release.
-async fn require_level(oci: &Oci, level: u32) -> Result<(), HttpError> {
-    match oci.consensus.reaches_level(level).await {
+async fn require_level(node: &Node, level: u32) -> Result<(), HttpError> {
+    match node.consensus.reaches_level(level).await {
         true => Ok(()),
         false => Err(HttpError::unavailable("some nodes run an earlier release: upgrade them, then try again")),
     }

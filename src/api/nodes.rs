@@ -10,15 +10,16 @@ use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 use uuid::Uuid;
 
-use super::cluster::shown;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::query;
+use crate::node::Node;
+use crate::node_id::node_id_text;
 
 /// How long it may take to notice that one node is unreachable and another one is reachable, and how often to check.
 const SEEN_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Registers the routes. The app data must contain [`Consensus`].
+/// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes.service(remove).service(drain).service(undrain).service(replace);
 }
@@ -45,17 +46,17 @@ pub(crate) struct Removed {
 )]
 #[delete("/api/v1/nodes/{node}")]
 async fn remove(
-    consensus: web::Data<Consensus>,
+    node: web::Data<Node>,
     request: HttpRequest,
-    node: web::Path<String>,
+    name: web::Path<String>,
 ) -> Result<HttpResponse, HttpError> {
     let how = match query(&request, "force").as_deref() {
         None | Some("false") => Removal::Safe,
         Some("true") => Removal::Force,
         Some(_) => return Err(HttpError::bad_request(Code::Unsupported, "force must be true or false")),
     };
-    let member = find(&consensus.members(), &node)?;
-    Ok(HttpResponse::Ok().json(Removed { may_be_lost: take_away(&consensus, &member, how).await? }))
+    let member = find(&node.consensus.members(), &name)?;
+    Ok(HttpResponse::Ok().json(Removed { may_be_lost: take_away(&node.consensus, &member, how).await? }))
 }
 
 /// Moves the blobs and the leadership of a member to other nodes.
@@ -69,8 +70,8 @@ async fn remove(
     )
 )]
 #[put("/api/v1/nodes/{node}/drain")]
-async fn drain(consensus: web::Data<Consensus>, node: web::Path<String>) -> Result<HttpResponse, HttpError> {
-    set_draining(&consensus, &node, true).await
+async fn drain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
+    set_draining(&node.consensus, &name, true).await
 }
 
 /// Stops draining a member.
@@ -83,8 +84,8 @@ async fn drain(consensus: web::Data<Consensus>, node: web::Path<String>) -> Resu
     )
 )]
 #[delete("/api/v1/nodes/{node}/drain")]
-async fn undrain(consensus: web::Data<Consensus>, node: web::Path<String>) -> Result<HttpResponse, HttpError> {
-    set_draining(&consensus, &node, false).await
+async fn undrain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
+    set_draining(&node.consensus, &name, false).await
 }
 
 /// Lets a node that came back with an empty disk replace its old id.
@@ -98,19 +99,19 @@ async fn undrain(consensus: web::Data<Consensus>, node: web::Path<String>) -> Re
     )
 )]
 #[post("/api/v1/nodes/{node}/replace")]
-async fn replace(consensus: web::Data<Consensus>, node: web::Path<String>) -> Result<HttpResponse, HttpError> {
+async fn replace(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     let deadline = Instant::now() + SEEN_WITHIN;
     loop {
-        let members = consensus.members();
-        let mut named = members.iter().filter(|member| member.record.name == *node).peekable();
+        let members = node.consensus.members();
+        let mut named = members.iter().filter(|member| member.record.name == *name).peekable();
         if named.peek().is_none() {
-            return Err(unknown(&node));
+            return Err(unknown(&name));
         }
-        let reachable = |id| consensus.reachable(id);
+        let reachable = |id| node.consensus.reachable(id);
         let replaced = match named.find_map(|new| Some((replaced_by(&members, new, reachable)?, new.id))) {
-            Some((old, by)) => take_away(&consensus, old, Removal::Replaced { by }).await,
+            Some((old, by)) => take_away(&node.consensus, old, Removal::Replaced { by }).await,
             None => Err(HttpError::conflict(format!(
-                "there is nothing to replace: stop the old {node}, and start the new one with an empty data directory"
+                "there is nothing to replace: stop the old {name}, and start the new one with an empty data directory"
             ))),
         };
         // For about a second after a restart, the old id may still count as reachable, and the new one not yet.
@@ -137,7 +138,7 @@ async fn set_draining(consensus: &Consensus, node: &str, draining: bool) -> Resu
 async fn take_away(consensus: &Consensus, member: &Member, how: Removal) -> Result<Option<String>, HttpError> {
     match consensus.remove(member.id, how).await {
         Ok(lost) => Ok(lost),
-        Err(RemoveError::Unknown) => Err(unknown(&shown(member.id))),
+        Err(RemoveError::Unknown) => Err(unknown(&node_id_text(member.id))),
         Err(RemoveError::Refused(reason)) => {
             Err(HttpError::conflict(format!("cannot remove {}: {reason}", member.record.name)))
         }
@@ -146,7 +147,7 @@ async fn take_away(consensus: &Consensus, member: &Member, how: Removal) -> Resu
 }
 
 fn find(members: &[Member], node: &str) -> Result<Member, HttpError> {
-    let mut named = members.iter().filter(|member| shown(member.id) == node || member.record.name == node);
+    let mut named = members.iter().filter(|member| node_id_text(member.id) == node || member.record.name == node);
     match (named.next(), named.next()) {
         (Some(member), None) => Ok(member.clone()),
         (None, _) => Err(unknown(node)),

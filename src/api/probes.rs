@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use actix_web::{get, web};
-use flotilla_raft::Consensus;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use crate::http::error::HttpError;
-use crate::http::readiness::Readiness;
+use crate::node::Node;
 
 /// If a single write to the log or the state takes longer than this, the storage hangs.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -32,8 +31,8 @@ async fn startupz() -> &'static str {
     (status = 503, description = "The storage hangs or has stopped; the message says which"),
 ))]
 #[get("/healthz")]
-async fn healthz(consensus: web::Data<Consensus>) -> Result<&'static str, HttpError> {
-    match consensus.storage_busy_for() {
+async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
+    match node.consensus.storage_busy_for() {
         Ok(busy) if busy < STUCK_AFTER => Ok("alive\n"),
         Ok(busy) => {
             Err(HttpError::unavailable(format!("the storage hangs: a write has taken {} s so far", busy.as_secs())))
@@ -48,16 +47,16 @@ async fn healthz(consensus: web::Data<Consensus>) -> Result<&'static str, HttpEr
     (status = 503, description = "The node cannot serve requests; the message says why"),
 ))]
 #[get("/readyz")]
-async fn readyz(readiness: web::Data<Readiness>, consensus: web::Data<Consensus>) -> Result<&'static str, HttpError> {
-    Err(HttpError::unavailable(match consensus.incompatible_peer() {
-        _ if readiness.is_ready() => return Ok("ready\n"),
-        _ if readiness.is_stopping() => "stopping".into(),
+async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
+    Err(HttpError::unavailable(match node.consensus.incompatible_peer() {
+        _ if node.readiness.is_ready() => return Ok("ready\n"),
+        _ if node.readiness.is_stopping() => "stopping".into(),
         Some(reason) => reason,
-        None if consensus.members().is_empty() => match readiness.waits_for() {
+        None if node.consensus.members().is_empty() => match node.readiness.waits_for() {
             none if none.is_empty() => "waiting for peers to create or join a cluster".into(),
             reason => reason,
         },
-        None if !consensus.quorum_reachable() => "catching up: waiting for a quorum".into(),
+        None if !node.consensus.quorum_reachable() => "catching up: waiting for a quorum".into(),
         None => "catching up".into(),
     }))
 }

@@ -3,16 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use actix_web::{HttpResponse, web};
 use flotilla_raft::NodeId;
-use flotilla_storage::{BlobStore, StorageError};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
-use crate::admission::metrics::{Denial, Metrics};
-use crate::http::error::{HttpError, blocking};
-use crate::http::record::RequestMetrics;
-use crate::oci::Oci;
+use crate::admission::metrics::Denial;
+use crate::http::error::{HttpError, blocking_http};
+use crate::node::Node;
 
 /// A page must not wait longer for a node that hangs.
 const SOON: Duration = Duration::from_secs(1);
@@ -32,50 +28,19 @@ pub(crate) struct NodeReport {
     pub(crate) denials: Vec<Denial>,
 }
 
-/// Writes this node's report. Cheap to clone.
-#[derive(Clone)]
-pub(crate) struct Reporter {
-    pub(crate) requests: RequestMetrics,
-    pub(crate) reviews: Metrics,
-    pub(crate) disk: BlobStore,
+/// The report of this node.
+pub(crate) async fn own(node: &Node) -> Result<NodeReport, HttpError> {
+    let disk = node.blobs.disk().clone();
+    let free_bytes = blocking_http(move || disk.free_bytes()).await?;
+    let ([pulls, pushes], counted_seconds) = (node.requests.last_hour(), Some(node.requests.age().as_secs()));
+    Ok(NodeReport { free_bytes, counted_seconds, pulls, pushes, denials: node.admission.metrics.denials() })
 }
 
-impl Reporter {
-    async fn report(&self) -> Result<NodeReport, HttpError> {
-        let reporter = self.clone();
-        blocking(move || {
-            let [pulls, pushes] = reporter.requests.last_hour();
-            let (free_bytes, denials) = (reporter.disk.free_bytes()?, reporter.reviews.denials());
-            let counted_seconds = Some(reporter.requests.age().as_secs());
-            Ok::<_, StorageError>(NodeReport { free_bytes, counted_seconds, pulls, pushes, denials })
-        })
-        .await
-    }
-
-    /// The reports of all nodes that answer soon.
-    ///
-    /// # Errors
-    /// This node cannot read its disk.
-    pub(crate) async fn all(&self, oci: &Oci) -> Result<BTreeMap<NodeId, NodeReport>, HttpError> {
-        let (members, own) = (oci.consensus.members(), oci.consensus.node_id());
-        let reports = members.iter().filter(|member| oci.consensus.reachable(member.id)).map(async |member| {
-            let report = match member.id == own {
-                true => Some(self.report().await?),
-                // Earlier releases do not report anything.
-                false => timeout(SOON, oci.blobs.peers().read(member, "/report")).await.ok().and_then(Result::ok),
-            };
-            Ok(report.map(|report| (member.id, report)))
-        });
-        let reports: Result<Vec<_>, HttpError> = futures::future::join_all(reports).await.into_iter().collect();
-        Ok(reports?.into_iter().flatten().collect())
-    }
-}
-
-/// Registers the route for other nodes. The app data must contain the [`Reporter`].
-pub(crate) fn configure_peer(services: &mut web::ServiceConfig) {
-    services.service(web::resource("/peer/v1/report").route(web::get().to(own)));
-}
-
-async fn own(reporter: web::Data<Reporter>) -> Result<HttpResponse, HttpError> {
-    Ok(HttpResponse::Ok().json(reporter.report().await?))
+/// The reports of all nodes that answer soon. Earlier releases do not report anything.
+pub(crate) async fn all(node: &Node) -> Result<BTreeMap<NodeId, NodeReport>, HttpError> {
+    let (members, this) = (node.consensus.members(), node.consensus.node_id());
+    let others = members.iter().filter(|member| member.id != this && node.consensus.reachable(member.id));
+    let reports = others
+        .map(async |member| Some((member.id, node.blobs.peers().read_slowly(member, "/report", SOON).await.ok()?)));
+    Ok(futures::future::join_all(reports).await.into_iter().flatten().chain([(this, own(node).await?)]).collect())
 }

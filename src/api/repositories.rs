@@ -11,13 +11,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::query;
 use crate::http::revision::at_revision;
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::timestamp::rfc3339;
-use crate::upkeep::Upkeep;
 
 /// The maximum number of repositories in a list.
 const LIST_MAX: usize = 1000;
@@ -147,12 +146,12 @@ pub(crate) fn first_by(
     responses((status = 200, body = Repositories)),
 )]
 #[get("/api/v1/repositories")]
-async fn list_repositories(oci: web::Data<Oci>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let sort = Sort::of(&request)?;
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
-    let freshness = oci.catch_up().await?;
-    let (consensus, revision) = (oci.consensus.clone(), oci.consensus.applied_index());
-    let list = blocking(move || {
+    let freshness = node.catch_up().await?;
+    let (consensus, revision) = (node.consensus.clone(), node.consensus.applied_index());
+    let list = blocking_http(move || {
         let registry = consensus.registry();
         let (repositories, total) = first_by(registry, consensus.now_ms(), after, LIST_MAX, |_| true, sort)?;
         let TotalSize { bytes, shared_bytes } = registry.total_size()?;
@@ -181,16 +180,12 @@ pub(crate) struct RepositoryDeleted {
     )
 )]
 #[delete("/api/v1/repositories/{repository:.+}")]
-async fn delete_repository(
-    oci: web::Data<Oci>,
-    upkeep: web::Data<Upkeep>,
-    path: web::Path<String>,
-) -> Result<HttpResponse, HttpError> {
+async fn delete_repository(node: web::Data<Node>, path: web::Path<String>) -> Result<HttpResponse, HttpError> {
     let repository: RepositoryName = path.into_inner().parse()?;
-    oci.check_deletable(&repository, None).await?;
-    super::require_level(&oci, Command::DeleteRepository { repository: repository.clone() }.level()).await?;
-    let answer = upkeep.delete_repository(repository).await?;
+    node.oci.check_deletable(&repository, None).await?;
+    super::require_level(&node, Command::DeleteRepository { repository: repository.clone() }.level()).await?;
+    let answer = node.upkeep.delete_repository(repository).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
-    oci.consensus.wait_applied_everywhere(answer.revision).await;
+    node.consensus.wait_applied_everywhere(answer.revision).await;
     Ok(at_revision(answer.revision, Freshness::Current, &RepositoryDeleted { revision: answer.revision }))
 }

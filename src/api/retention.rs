@@ -8,9 +8,8 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::timestamp::rfc3339;
-use crate::upkeep::Upkeep;
 
 /// The maximum number of tags in a plan.
 const PLAN_MAX: usize = 1000;
@@ -67,10 +66,10 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 /// Lists the tags that no retention rule keeps.
 #[utoipa::path(responses((status = 200, body = RetentionPlan)))]
 #[get("/api/v1/retention/plan")]
-async fn retention_plan(oci: web::Data<Oci>, upkeep: web::Data<Upkeep>) -> Result<HttpResponse, HttpError> {
-    let freshness = oci.catch_up().await?;
-    let revision = oci.consensus.applied_index();
-    let expired = upkeep.expired_tags(PLAN_MAX).await?;
+async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let revision = node.consensus.applied_index();
+    let expired = node.upkeep.expired_tags(PLAN_MAX).await?;
     let tags = expired.tags.into_iter().map(|one| RetentionTag {
         repository: one.repository.into(),
         tag: one.tag.to_string(),
@@ -97,8 +96,8 @@ async fn retention_plan(oci: web::Data<Oci>, upkeep: web::Data<Upkeep>) -> Resul
 /// Deletes the tags that no retention rule keeps, without waiting for the leader to do it.
 #[utoipa::path(responses((status = 200, body = RetentionReport), (status = 503, description = "No quorum")))]
 #[post("/api/v1/retention/run")]
-async fn run_retention(oci: web::Data<Oci>, upkeep: web::Data<Upkeep>) -> Result<HttpResponse, HttpError> {
-    oci.consensus.read_barrier().await?;
-    let deleted = upkeep.delete_expired_tags().await?;
-    Ok(at_revision(oci.consensus.applied_index(), Freshness::Current, &RetentionReport { deleted }))
+async fn run_retention(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    node.consensus.read_barrier().await?;
+    let deleted = node.upkeep.delete_expired_tags().await?;
+    Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &RetentionReport { deleted }))
 }

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use crate::upkeep::{NodeScrub, Upkeep};
+use crate::node::Node;
+use crate::upkeep::NodeScrub;
 
 /// The scrubs of all nodes.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -13,7 +14,7 @@ pub(crate) struct Scrubs {
     pub(crate) nodes: Vec<NodeScrub>,
 }
 
-/// Registers the routes. The app data must contain [`Upkeep`].
+/// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes.service(scrub_status).service(start_scrub);
 }
@@ -21,13 +22,13 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 /// Shows how far each node has verified its files.
 #[utoipa::path(responses((status = 200, body = Scrubs, description = "The scrubs of all nodes")))]
 #[get("/api/v1/scrub")]
-async fn scrub_status(upkeep: web::Data<Upkeep>) -> HttpResponse {
-    HttpResponse::Ok().json(Scrubs { nodes: upkeep.scrubs(false).await })
+async fn scrub_status(node: web::Data<Node>) -> HttpResponse {
+    HttpResponse::Ok().json(Scrubs { nodes: node.upkeep.scrubs(false).await })
 }
 
 /// Starts to verify all files on all nodes now.
 #[utoipa::path(responses((status = 200, body = Scrubs, description = "The scrubs, just after they were started")))]
 #[post("/api/v1/scrub")]
-async fn start_scrub(upkeep: web::Data<Upkeep>) -> HttpResponse {
-    HttpResponse::Ok().json(Scrubs { nodes: upkeep.scrubs(true).await })
+async fn start_scrub(node: web::Data<Node>) -> HttpResponse {
+    HttpResponse::Ok().json(Scrubs { nodes: node.upkeep.scrubs(true).await })
 }

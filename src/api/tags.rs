@@ -10,14 +10,14 @@ use utoipa::ToSchema;
 use super::propose;
 use crate::http::body::read_body;
 use crate::http::checked;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
-use crate::oci::{Oci, condition, manifests, past};
+use crate::node::Node;
+use crate::oci::{condition, manifests, past};
 use crate::timestamp::rfc3339;
-use crate::upstream::Fetcher;
 
 /// The maximum number of versions in a page.
 const PAGE_MAX: usize = 1000;
@@ -59,7 +59,7 @@ pub(crate) struct TagVersion {
 )]
 #[get("/api/v1/repositories/{repository:.+}/tags/{tag}/history")]
 pub(super) async fn tag_history(
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
@@ -68,12 +68,12 @@ pub(super) async fn tag_history(
     let before = query(&request, "before").map(|text| text.parse().map_err(refused)).transpose()?;
 
     let is_anonymous = client(&request)?.is_anonymous();
-    let freshness = oci.catch_up().await?;
-    let revision = oci.consensus.applied_index();
-    let registry = oci.consensus.registry().clone();
+    let freshness = node.catch_up().await?;
+    let revision = node.consensus.applied_index();
+    let registry = node.consensus.registry().clone();
     let (name, wanted) = (repository.clone(), tag.clone());
     // Read one more than the limit, to find out whether there are more.
-    let mut versions = blocking(move || registry.tag_history(&name, &wanted, before, PAGE_MAX + 1)).await?;
+    let mut versions = blocking_http(move || registry.tag_history(&name, &wanted, before, PAGE_MAX + 1)).await?;
     if versions.is_empty() && before.is_none() {
         let message = format!("tag {repository}:{tag} does not exist");
         return Err(freshness.missing(HttpError::not_found(Code::ManifestUnknown, message)));
@@ -133,8 +133,7 @@ pub(crate) struct RolledBack {
 )]
 #[post("/api/v1/repositories/{repository:.+}/tags/{tag}/rollback")]
 pub(super) async fn roll_back_tag(
-    oci: web::Data<Oci>,
-    fetcher: web::Data<Fetcher>,
+    node: web::Data<Node>,
     request: HttpRequest,
     path: web::Path<(String, String)>,
     payload: web::Payload,
@@ -142,18 +141,18 @@ pub(super) async fn roll_back_tag(
     let (repository, tag) = parsed(path)?;
     let also = vec![format!("{repository}:{tag}")];
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
-    fetcher.check_push(&repository)?;
+    node.fetcher.check_push(&repository)?;
     let condition = condition::of(&request)?;
-    let mut memory = oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, oci.config.body_timeout, &mut memory).await?;
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(Rollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("expected {{\"revision\": N}}: {error}")))?;
-    past::reach(&oci, revision).await?;
-    let then = past::tag_at(&oci, &repository, &tag, revision).await?;
+    past::reach(&node.oci, revision).await?;
+    let then = past::tag_at(&node.oci, &repository, &tag, revision).await?;
     let (_, digest) = then.ok_or_else(|| past::tag_did_not_exist(&repository, &tag, revision))?;
-    manifests::restore(&oci, &repository, &digest).await?;
+    manifests::restore(&node.oci, &repository, &digest).await?;
     let change = TagChange { repository, tag, digest: Some(digest), condition };
-    let revision = propose(&oci, Command::MoveTags(vec![change])).await?;
+    let revision = propose(&node, Command::MoveTags(vec![change])).await?;
     Ok(at_revision(revision, Freshness::Current, &RolledBack { revision, digest: digest.to_string() }))
 }
 

@@ -16,7 +16,7 @@ use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
 use crate::http::record::HandlerNotes;
 use crate::http::request::query_all;
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::timestamp::rfc3339;
 
 /// How long clients should use a token, in seconds. Nodes accept it for longer, because some clients are late.
@@ -28,7 +28,7 @@ const EXPIRES_IN_ONCE: u64 = 3600;
 /// The maximum size of a login form, in bytes.
 const FORM_MAX: u64 = 64 << 10;
 
-/// Registers the routes. The app data must contain the [`Guard`].
+/// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes.service(get_token).service(post_token);
 }
@@ -63,15 +63,15 @@ struct Form {
     responses((status = 200, body = IssuedToken), (status = 401, description = "Wrong name or password")),
 )]
 #[get("/token")]
-async fn get_token(guard: web::Data<Guard>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+async fn get_token(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let connection = connection(&request)?;
     let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     if authorization.is_some() {
-        guard.check_password_is_private(&connection)?;
+        node.guard.check_password_is_private(&connection)?;
     }
-    let client = guard.access().identify(authorization, connection.address).await.map_err(refused)?;
+    let client = node.guard.access().identify(authorization, connection.address).await.map_err(refused)?;
     request.extensions_mut().insert(HandlerNotes { client: Some(client.clone()), ..HandlerNotes::default() });
-    issue(&guard, &client, query_all(&request, "scope").iter().map(AsRef::as_ref))
+    issue(&node.guard, &client, query_all(&request, "scope").iter().map(AsRef::as_ref))
 }
 
 /// Issues an access token for the name and password in a form.
@@ -84,14 +84,13 @@ async fn get_token(guard: web::Data<Guard>, request: HttpRequest) -> Result<Http
 )]
 #[post("/token")]
 async fn post_token(
-    guard: web::Data<Guard>,
-    oci: web::Data<Oci>,
+    node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let connection = connection(&request)?;
-    let mut memory = oci.bodies.share();
-    let body = read_body(&request, payload, FORM_MAX, oci.config.body_timeout, &mut memory).await?;
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, FORM_MAX, node.config.body_timeout, &mut memory).await?;
     let mut form = Form::default();
     for (name, value) in form_urlencoded::parse(&body) {
         match &*name {
@@ -105,12 +104,12 @@ async fn post_token(
     if form.grant_type != "password" {
         return Err(HttpError::bad_request(Code::Unsupported, "the only supported grant_type is password"));
     }
-    guard.check_password_is_private(&connection)?;
+    node.guard.check_password_is_private(&connection)?;
     let (name, password) = (form.username, form.password);
     request.extensions_mut().insert(HandlerNotes { login: Some(name.clone()), ..HandlerNotes::default() });
-    let client = guard.access().log_in(&name, &password, connection.address).await.map_err(refused)?;
+    let client = node.guard.access().log_in(&name, &password, connection.address).await.map_err(refused)?;
     request.extensions_mut().insert(HandlerNotes { client: Some(client.clone()), ..HandlerNotes::default() });
-    issue(&guard, &client, form.scopes.iter().map(String::as_str))
+    issue(&node.guard, &client, form.scopes.iter().map(String::as_str))
 }
 
 fn connection(request: &HttpRequest) -> Result<Connection, HttpError> {

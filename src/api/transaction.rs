@@ -18,8 +18,8 @@ use crate::http::freshness::Freshness;
 use crate::http::record::HandlerNotes;
 use crate::http::request::client;
 use crate::http::revision::at_revision;
-use crate::oci::{Oci, condition};
-use crate::upstream::Fetcher;
+use crate::node::Node;
+use crate::oci::condition;
 
 /// The maximum number of changes in a transaction, which is stored in one log entry.
 const CHANGES_MAX: usize = 1000;
@@ -68,13 +68,12 @@ pub(crate) struct TagsChanged {
 )]
 #[post("/api/v1/transactions")]
 pub(super) async fn transact(
-    oci: web::Data<Oci>,
-    fetcher: web::Data<Fetcher>,
+    node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, oci.config.body_timeout, &mut memory).await?;
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(transaction): Object<Transaction> =
         serde_json::from_slice(&body).map_err(|error| refused(error.to_string()))?;
     let changes = checked(transaction.changes)?;
@@ -88,10 +87,10 @@ pub(super) async fn transact(
             return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message).in_change(number as u32));
         }
         if digest.is_some() {
-            fetcher.check_push(repository).map_err(|error| error.in_change(number as u32))?;
+            node.fetcher.check_push(repository).map_err(|error| error.in_change(number as u32))?;
         }
     }
-    let revision = propose(&oci, Command::MoveTags(changes)).await?;
+    let revision = propose(&node, Command::MoveTags(changes)).await?;
     Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision }))
 }
 

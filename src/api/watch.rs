@@ -13,17 +13,18 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 use utoipa::ToSchema;
 
-use super::audience::{Seat, Wanted};
-use super::event::{Event, Message};
-use super::feed::{BATCH_MAX, Feed};
 use crate::access::Client;
 use crate::documents::access::Permission;
+use crate::feed::BATCH_MAX;
+use crate::feed::event::{Event, Message};
+use crate::feed::subscribers::{RepositoryFilter, Subscription};
+use crate::http::FLOTILLA_REVISION;
 use crate::http::decimal;
 use crate::http::error::{Code, HttpError};
-use crate::http::guard::{Guard, PAGE_CHALLENGE};
+use crate::http::guard::PAGE_CHALLENGE;
 use crate::http::request::{client, header, query};
-use crate::http::revision::FLOTILLA_REVISION;
-use crate::oci::{Oci, past};
+use crate::node::Node;
+use crate::oci::past;
 
 /// If there are no events for this time, a comment line is sent, so that the connection is not considered dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -60,12 +61,7 @@ struct Events {
     )
 )]
 #[get("/api/v1/watch")]
-pub(super) async fn watch(
-    oci: web::Data<Oci>,
-    feed: web::Data<Feed>,
-    guard: web::Data<Guard>,
-    request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
     // They may have a token, but events say who pushed.
     if client.is_anonymous() {
@@ -77,25 +73,26 @@ pub(super) async fn watch(
         let message = format!("repository: a pattern must have 1 to {PATTERN_MAX} bytes");
         return Err(HttpError::bad_request(Code::Unsupported, message));
     }
-    let wanted = Wanted::parse(pattern)
+    let wanted = RepositoryFilter::parse(pattern)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let wait = query(&request, "wait").map(|text| seconds(&text)).transpose()?;
     // Join the feed before reading the state. Then every change is in the state or in the feed.
-    let seat = feed.join(wanted).ok_or_else(|| HttpError::busy("this node has the maximum number of watchers"))?;
+    let subscription =
+        node.feed.subscribe(wanted).ok_or_else(|| HttpError::busy("this node has the maximum number of watchers"))?;
     let since = header(&request, LAST_EVENT_ID).map(Into::into).or_else(|| query(&request, "since"));
     let place = match since {
         Some(text) => {
             let place = place(&text)?;
-            past::come(&oci, place.revision).await?;
+            past::wait_for(&node.oci, place.revision).await?;
             place
         }
         None => {
-            oci.consensus.read_barrier().await?;
-            Place::after(oci.consensus.applied_index())
+            node.consensus.read_barrier().await?;
+            Place::after(node.consensus.applied_index())
         }
     };
-    check_kept(&oci, place)?;
-    let watcher = Watcher { oci, feed, guard, client, seat, place, is_behind: true };
+    check_kept(&node, place)?;
+    let watcher = Watcher { node, client, subscription, place, is_behind: true };
     match wait {
         Some(wait) => watcher.poll(wait).await,
         None => Ok(HttpResponse::Ok()
@@ -106,8 +103,8 @@ pub(super) async fn watch(
     }
 }
 
-fn check_kept(oci: &Oci, place: Place) -> Result<(), HttpError> {
-    let oldest = oci.consensus.registry().history_floor()?;
+fn check_kept(node: &Node, place: Place) -> Result<(), HttpError> {
+    let oldest = node.consensus.registry().history_floor()?;
     if is_kept(place, oldest) { Ok(()) } else { Err(past::forgotten(place.revision, oldest)) }
 }
 
@@ -134,12 +131,10 @@ fn seconds(text: &str) -> Result<Duration, HttpError> {
 }
 
 struct Watcher {
-    oci: web::Data<Oci>,
-    feed: web::Data<Feed>,
-    guard: web::Data<Guard>,
+    node: web::Data<Node>,
     /// Only changes in repositories that it may pull are sent.
     client: Arc<Client>,
-    seat: Seat,
+    subscription: Subscription,
     /// All events up to this place have been sent.
     place: Place,
     /// Whether there are more changes in the state. If not, new changes arrive through the feed.
@@ -176,8 +171,8 @@ impl Watcher {
         let mut events = Vec::new();
         let told = self.next(Instant::now() + wait, |message| events.push(message.event.clone())).await;
         // If only its permissions changed, the next poll identifies the client again.
-        if told == Next::End && self.client.is_current(self.guard.access()) {
-            check_kept(&self.oci, self.place)?;
+        if told == Next::End && self.client.is_current(self.node.guard.access()) {
+            check_kept(&self.node, self.place)?;
             return Err(HttpError::unavailable("this node is stopping"));
         }
         Ok(HttpResponse::Ok()
@@ -187,15 +182,15 @@ impl Watcher {
     }
 
     /// Passes the next events to `tell`, and waits for them if there are none yet.
-    async fn next(&mut self, deadline: Instant, mut tell: impl FnMut(&Message)) -> Next {
+    async fn next(&mut self, deadline: Instant, mut publish: impl FnMut(&Message)) -> Next {
         loop {
             // The client may no longer see the same repositories. It has to identify itself again.
-            if !self.client.is_current(self.guard.access()) {
+            if !self.client.is_current(self.node.guard.access()) {
                 return Next::End;
             }
             let told = match self.is_behind {
-                true => self.read_state(&mut tell).await,
-                false => self.hear(deadline, &mut tell).await,
+                true => self.read_state(&mut publish).await,
+                false => self.hear(deadline, &mut publish).await,
             };
             match told {
                 Ok(0) => {}
@@ -210,24 +205,24 @@ impl Watcher {
     }
 
     /// Passes events from the state to `tell`. Returns how many.
-    async fn read_state(&mut self, tell: &mut impl FnMut(&Message)) -> Result<usize, Next> {
-        if self.feed.stop().is_cancelled() {
+    async fn read_state(&mut self, publish: &mut impl FnMut(&Message)) -> Result<usize, Next> {
+        if self.node.feed.stop().is_cancelled() {
             return Err(Next::End);
         }
-        let (registry, after) = (self.oci.consensus.registry().clone(), self.place);
+        let (registry, after) = (self.node.consensus.registry().clone(), self.place);
         let Ok(Ok(changes)) = web::block(move || registry.changes(after, BATCH_MAX)).await else {
             return Err(Next::End);
         };
         // Checked after reading, because changes may have been deleted in the meantime.
-        if check_kept(&self.oci, self.place).is_err() || !self.client.is_current(self.guard.access()) {
+        if check_kept(&self.node, self.place).is_err() || !self.client.is_current(self.node.guard.access()) {
             return Err(Next::End);
         }
         self.is_behind = changes.len() == BATCH_MAX;
         let mut told = 0;
         for (place, change) in changes {
             self.place = place;
-            if self.seat.wanted.is_match(&change.repository) && self.may_see(&change.repository) {
-                tell(&Message::new(place, change));
+            if self.subscription.wanted.is_match(&change.repository) && self.may_see(&change.repository) {
+                publish(&Message::new(place, change));
                 told += 1;
             }
         }
@@ -235,26 +230,26 @@ impl Watcher {
     }
 
     /// Passes events from the feed to `tell`. Returns how many.
-    async fn hear(&mut self, deadline: Instant, tell: &mut impl FnMut(&Message)) -> Result<usize, Next> {
-        let passed = self.feed.place();
+    async fn hear(&mut self, deadline: Instant, publish: &mut impl FnMut(&Message)) -> Result<usize, Next> {
+        let passed = self.node.feed.place();
         let mut events = Vec::new();
         tokio::select! {
             biased;
-            _ = self.seat.events.recv_many(&mut events, BATCH_MAX) => {}
-            () = self.feed.stop().cancelled() => return Err(Next::End),
+            _ = self.subscription.events.recv_many(&mut events, BATCH_MAX) => {}
+            () = self.node.feed.stop().cancelled() => return Err(Next::End),
             () = sleep_until(deadline) => {
                 // The channel was empty, so there were no matching events up to `passed`.
                 self.place = self.place.max(passed);
                 return Err(Next::Nothing);
             }
         }
-        if !self.client.is_current(self.guard.access()) {
+        if !self.client.is_current(self.node.guard.access()) {
             return Err(Next::End);
         }
         if events.is_empty() {
             // This watcher did not keep up, so read the rest from the state.
-            let seat = self.feed.join(self.seat.wanted.clone());
-            self.seat = seat.ok_or(Next::End)?;
+            let subscription = self.node.feed.subscribe(self.subscription.wanted.clone());
+            self.subscription = subscription.ok_or(Next::End)?;
             self.is_behind = true;
         }
         let mut told = 0;
@@ -263,7 +258,7 @@ impl Watcher {
             if event.place > self.place {
                 self.place = event.place;
                 if self.may_see(&event.repository) {
-                    tell(&event);
+                    publish(&event);
                     told += 1;
                 }
             }

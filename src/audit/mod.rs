@@ -118,9 +118,9 @@ struct Logs {
 
 /// The records of one directory.
 #[derive(Clone)]
-struct Log(Arc<Shared>);
+struct Log(Arc<AuditState>);
 
-struct Shared {
+struct AuditState {
     dir: PathBuf,
     /// The name of this node.
     node: String,
@@ -274,14 +274,14 @@ impl Log {
         stdout: Option<SyncSender<Vec<u8>>>,
     ) -> std::io::Result<Self> {
         let log = Self::new(dir, node);
-        let writer = Writer { stdout, ..Writer::new(log.clone(), config.clone()) };
+        let writer = AuditWriter { stdout, ..AuditWriter::new(log.clone(), config.clone()) };
         let thread = std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run())?;
         *log.0.writer.lock() = Some(thread);
         Ok(log)
     }
 
     fn new(dir: PathBuf, node: &str) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(AuditState {
             dir,
             node: node.to_owned(),
             waiting: Mutex::default(),
@@ -321,7 +321,7 @@ impl Log {
     }
 }
 
-struct Writer {
+struct AuditWriter {
     log: Log,
     config: AuditConfig,
     /// Standard output, if the records are written there as well.
@@ -360,7 +360,7 @@ fn files(dir: &Path) -> std::io::Result<Vec<(SystemTime, PathBuf)>> {
     Ok(files)
 }
 
-impl Writer {
+impl AuditWriter {
     fn new(log: Log, config: AuditConfig) -> Self {
         let mut writer = Self { log, config, stdout: None, stdout_lost: 0, file: None, unsynced: 0, reported: 0 };
         if let Err(error) = writer.reopen() {
@@ -369,7 +369,7 @@ impl Writer {
         writer
     }
 
-    fn shared(&self) -> &Shared {
+    fn shared(&self) -> &AuditState {
         &self.log.0
     }
 
@@ -549,7 +549,7 @@ pub(super) mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let log = Log::new(folder.path().join("audit"), "n1");
         fs::write(&log.0.dir, "a file where the directory should be").expect("written");
-        let mut writer = Writer::new(log.clone(), config(1 << 20));
+        let mut writer = AuditWriter::new(log.clone(), config(1 << 20));
         writer.write(lines(1));
         assert!(writer.sync().is_err() && log.is_broken());
         fs::remove_file(&log.0.dir).expect("removed");
@@ -565,7 +565,7 @@ pub(super) mod tests {
     fn a_deleted_file_is_written_again_and_the_gap_is_reported() {
         let folder = tempfile::tempdir().expect("a folder");
         let log = Log::new(folder.path().to_owned(), "n1");
-        let mut writer = Writer::new(log.clone(), config(1 << 20));
+        let mut writer = AuditWriter::new(log.clone(), config(1 << 20));
         fs::remove_file(folder.path().join(CURRENT)).expect("removed");
         writer.write(lines(1));
         assert!(writer.sync().is_err());
@@ -580,8 +580,8 @@ pub(super) mod tests {
     fn standard_output_continues_when_something_reads_it_again() {
         let folder = tempfile::tempdir().expect("a folder");
         let (stdout, read) = sync_channel(1);
-        let writer = Writer::new(Log::new(folder.path().to_owned(), "n1"), config(1 << 20));
-        let mut writer = Writer { stdout: Some(stdout), ..writer };
+        let writer = AuditWriter::new(Log::new(folder.path().to_owned(), "n1"), config(1 << 20));
+        let mut writer = AuditWriter { stdout: Some(stdout), ..writer };
         for number in 1..=3 {
             writer.write(lines(number));
         }
@@ -594,7 +594,7 @@ pub(super) mod tests {
     #[test]
     fn old_files_are_deleted_when_all_are_too_large() {
         let folder = tempfile::tempdir().expect("a folder");
-        let mut writer = Writer::new(Log::new(folder.path().to_owned(), "n1"), config(1000));
+        let mut writer = AuditWriter::new(Log::new(folder.path().to_owned(), "n1"), config(1000));
         for number in 0..20 {
             writer.write(lines(number));
             writer.sync().expect("synced");

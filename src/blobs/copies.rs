@@ -15,7 +15,8 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::pieces::{BodyError, Pieces};
-use super::writer::{Writer, blocking};
+use super::writer::StagingWriter;
+use crate::blocking::blocking;
 
 /// How long a request waits for the previous one, which may not have noticed yet that its connection broke.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,10 +54,10 @@ pub(crate) enum CopyError {
 }
 
 /// The copies on this node.
-pub(crate) struct Copies {
+pub(crate) struct UploadCopies {
     disk: BlobStore,
     limits: Limits,
-    table: Mutex<HashMap<Uuid, Arc<Copy>>>,
+    table: Mutex<HashMap<Uuid, Arc<UploadCopy>>>,
 }
 
 /// The limits for each copy, and for all of them.
@@ -69,20 +70,20 @@ pub(crate) struct Limits {
     pub(crate) stall: Duration,
 }
 
-struct Copy {
-    content: tokio::sync::Mutex<Content>,
+struct UploadCopy {
+    content: tokio::sync::Mutex<CopyContent>,
     touched: Mutex<Instant>,
 }
 
-struct Content {
+struct CopyContent {
     /// `None` until the first byte, and after the seal.
-    writer: Option<Writer>,
+    writer: Option<StagingWriter>,
     /// The end of the last complete request, in bytes.
     committed: u64,
     gone: bool,
 }
 
-impl Copies {
+impl UploadCopies {
     /// Starts without copies.
     pub(crate) fn new(disk: BlobStore, limits: Limits) -> Self {
         Self { disk, limits, table: Mutex::default() }
@@ -118,7 +119,7 @@ impl Copies {
         }
     }
 
-    async fn receive<S, E>(&self, copy: &Copy, content: &mut Content, body: S) -> Result<(), CopyError>
+    async fn receive<S, E>(&self, copy: &UploadCopy, content: &mut CopyContent, body: S) -> Result<(), CopyError>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin,
     {
@@ -130,7 +131,7 @@ impl Copies {
             }
             if content.writer.is_none() {
                 let disk = self.disk.clone();
-                content.writer = Some(Writer::new(blocking(move || disk.stage_copy()).await??));
+                content.writer = Some(StagingWriter::new(blocking(move || disk.stage_copy()).await??));
             }
             if let Some(writer) = &mut content.writer {
                 writer.write(piece).await?;
@@ -143,9 +144,8 @@ impl Copies {
         }
     }
 
-    /// Turns the copy into a durable blob of `size` bytes whose checksums have the digest `sums`. Releases before 0.8 do not
-    /// send that. The copy is removed even if this fails, unless its length
-    /// differs.
+    /// Turns the copy into a durable blob of `size` bytes whose checksums have the digest `sums`. Releases before 0.8
+    /// do not send that. The copy is removed even if this fails, unless its length differs.
     pub(crate) async fn seal(
         &self,
         upload: Uuid,
@@ -200,11 +200,11 @@ impl Copies {
         })
     }
 
-    fn find(&self, upload: Uuid) -> Option<Arc<Copy>> {
+    fn find(&self, upload: Uuid) -> Option<Arc<UploadCopy>> {
         self.table.lock().get(&upload).cloned()
     }
 
-    fn find_or_begin(&self, upload: Uuid, offset: u64) -> Result<Arc<Copy>, CopyError> {
+    fn find_or_begin(&self, upload: Uuid, offset: u64) -> Result<Arc<UploadCopy>, CopyError> {
         let mut table = self.table.lock();
         if let Some(copy) = table.get(&upload) {
             return Ok(Arc::clone(copy));
@@ -215,22 +215,22 @@ impl Copies {
         if table.len() >= self.limits.copies {
             return Err(CopyError::TooMany);
         }
-        let content = Content { writer: None, committed: 0, gone: false };
-        let copy = Arc::new(Copy { content: content.into(), touched: Mutex::new(Instant::now()) });
+        let content = CopyContent { writer: None, committed: 0, gone: false };
+        let copy = Arc::new(UploadCopy { content: content.into(), touched: Mutex::new(Instant::now()) });
         table.insert(upload, Arc::clone(&copy));
         Ok(copy)
     }
 }
 
-impl Copy {
+impl UploadCopy {
     fn touch(&self) {
         *self.touched.lock() = Instant::now();
     }
 }
 
-impl Content {
+impl CopyContent {
     fn len(&self) -> u64 {
-        self.writer.as_ref().map_or(0, Writer::len)
+        self.writer.as_ref().map_or(0, StagingWriter::len)
     }
 
     /// Goes back to `offset`. This discards what an interrupted request left, or what the owner has discarded.
@@ -255,9 +255,9 @@ mod tests {
 
     use super::*;
 
-    fn copies(folder: &tempfile::TempDir) -> Copies {
+    fn copies(folder: &tempfile::TempDir) -> UploadCopies {
         let limits = Limits { copies: 2, blob_size: 10, stall: Duration::from_secs(1) };
-        Copies::new(BlobStore::open(folder.path(), 0).unwrap(), limits)
+        UploadCopies::new(BlobStore::open(folder.path(), 0).unwrap(), limits)
     }
 
     fn body(chunks: &[Result<&'static str, ()>]) -> impl Stream<Item = Result<Bytes, ()>> + Unpin {

@@ -10,7 +10,7 @@ use flotilla_storage::{BlobFile, BlobStore, Digest, SUMMED_BYTES, StorageError};
 use futures::{Stream, TryStreamExt, stream};
 
 use super::pieces::{Buffer, PIECE_MAX, Transfer};
-use super::writer::blocking;
+use crate::blocking::blocking;
 
 /// The most bytes that are read from the page cache at once. A little less than the write buffer that actix-web keeps
 /// for a connection, so that it needs no new memory for each piece, and small enough for a core's cache.

@@ -4,20 +4,18 @@
 //! **Never** decides which blobs exist: the log does. Clients cannot see a file without a name. If the file of a name
 //! is on another node, it is served from there.
 //!
-//! A push: `oci::uploads` → `uploads` → `writer` (this disk) and `uploads::fanout` → `peers` → *network* → `serve` →
-//! `copies` (other disks) → `uploads::finish` → `Consensus::propose`.
+//! A push: `oci::uploads` → `uploads` → `writer` (this disk) and `uploads::fanout` → *network* → `peer_api` →
+//! `copies` (other disks) → `uploads::finish` → [`Replication::commit`].
 //!
-//! A pull: `oci::blobs` → `read` → `file` or `peers`.
+//! A pull: `oci::blobs` → `read` → `file` or `peer_client`.
 
 mod copies;
 mod file;
-mod keep;
-mod peers;
 mod pieces;
 pub(crate) mod placement;
 mod read;
-mod serve;
-mod store;
+mod read_repair;
+mod replication;
 mod tally;
 mod verified;
 mod writer;
@@ -29,40 +27,56 @@ use flotilla_raft::network::Dialer;
 use flotilla_raft::{BlobCounts, Consensus, NodeId, Replicas};
 use flotilla_storage::{BlobStore, Digest, StorageError};
 use futures::Stream;
+use futures::stream::BoxStream;
 use parking_lot::RwLock;
 use tokio::sync::broadcast;
 
+use crate::blocking::blocking;
 use crate::config::Config;
-use copies::{Copies, Limits};
-use keep::Claims;
+use crate::peer_client::PeerClient;
+use copies::{Limits, UploadCopies};
+use read_repair::Claims;
 use tally::Tally;
 
-pub(crate) use keep::Claim;
-pub(crate) use peers::{COUNT_HEADER, PeerError, Peers, STALL_TIMEOUT, UploadTarget};
+pub(crate) use copies::CopyError;
 pub(crate) use pieces::{BodyError, Pieces};
-pub(crate) use read::ReadBlobError;
-#[cfg(any(fuzzing, test))]
-pub(crate) use serve::parse_range;
-pub(crate) use serve::{configure_peer, failed};
-pub(crate) use store::{Copying, Source, StoreError, Wanted};
-pub(crate) use tally::{Compared, Found, Seen};
-pub(crate) use writer::{Writer, blocking};
+pub(crate) use read_repair::Claim;
+pub(crate) use replication::{Redundancy, ReplicaSource, Replication};
+pub(crate) use tally::{Compared, Presence, ScannedBlobs};
+pub(crate) use writer::StagingWriter;
 
 /// How many suspected files may wait to be verified. The scrub finds the others.
 const SUSPECTED_MAX: usize = 16;
 
+/// The bytes of a blob, in pieces.
+pub(crate) type BlobStream = BoxStream<'static, std::io::Result<Bytes>>;
+
+/// Why the bytes of a blob cannot be stored or read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BlobError {
+    /// They are not durable on enough nodes. This node keeps its own copy.
+    #[error("too few nodes could store a copy; nothing was pushed")]
+    TooFewCopies,
+    /// There is no copy here, and no other node provides one.
+    #[error("no node that holds the content can be reached")]
+    Unreachable,
+    /// This node's disk failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
 /// The blobs of a cluster, as one node sees them. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Blobs {
-    inner: Arc<Inner>,
+    inner: Arc<BlobsInner>,
 }
 
-struct Inner {
+struct BlobsInner {
     consensus: Consensus,
     disk: BlobStore,
     config: Arc<Config>,
-    peers: Peers,
-    copies: Copies,
+    peers: PeerClient,
+    copies: UploadCopies,
     claims: Claims,
     tally: Tally,
     /// The digests whose number of copies differs from the configuration.
@@ -88,9 +102,9 @@ impl Blobs {
             // The owner ends bodies that stall. Here, this only detects an owner that died silently.
             stall: config.body_timeout * 2,
         };
-        let inner = Inner {
-            peers: Peers::new(dialer)?,
-            copies: Copies::new(disk.clone(), limits),
+        let inner = BlobsInner {
+            peers: PeerClient::new(dialer)?,
+            copies: UploadCopies::new(disk.clone(), limits),
             claims: Claims::default(),
             tally: Tally::default(),
             replicas: RwLock::default(),
@@ -146,7 +160,7 @@ impl Blobs {
     }
 
     /// The client for requests to other nodes.
-    pub(crate) fn peers(&self) -> &Peers {
+    pub(crate) fn peers(&self) -> &PeerClient {
         &self.inner.peers
     }
 
@@ -166,7 +180,7 @@ impl Blobs {
     }
 
     /// Copies of uploads that belong to other nodes.
-    pub(crate) fn copies(&self) -> &Copies {
+    pub(crate) fn copies(&self) -> &UploadCopies {
         &self.inner.copies
     }
 

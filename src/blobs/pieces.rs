@@ -218,7 +218,7 @@ where
             match self.pace.wait(limit, self.chunks.next()).await {
                 Some(Some(Ok(chunk))) if chunk.is_empty() => {}
                 Some(Some(Ok(chunk))) => {
-                    self.pace.came(chunk.len());
+                    self.pace.stored(chunk.len());
                     return Chunk::Bytes(chunk);
                 }
                 Some(Some(Err(_))) => (self.ended, self.broken) = (true, true),

@@ -3,8 +3,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use flotilla_raft::Member;
@@ -14,39 +12,12 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::timeout;
 
 use super::file::FileReader;
-use super::keep::Keeper;
-use super::peers::STALL_TIMEOUT;
-use super::tally::Found;
+use super::read_repair::ReadRepair;
+use super::tally::Presence;
 use super::verified::verified;
-use super::{Blobs, blocking, placement};
-
-/// Why a blob cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ReadBlobError {
-    /// There is no copy here, and no node that has one can be reached.
-    #[error("no node that holds the blob can be reached")]
-    Unreachable,
-    /// This node's disk failed.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
-/// The bytes of a blob, in pieces.
-pub(crate) struct BlobStream(BoxStream<'static, io::Result<Bytes>>);
-
-impl BlobStream {
-    pub(crate) fn new(pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
-        Self(pieces.boxed())
-    }
-}
-
-impl Stream for BlobStream {
-    type Item = io::Result<Bytes>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
-    }
-}
+use super::{BlobError, BlobStream, Blobs, placement};
+use crate::blocking::blocking;
+use crate::peer_client::STALL_TIMEOUT;
 
 impl Blobs {
     /// Streams `range` of a blob of `size` bytes. An error after the first byte means that no node could continue, or
@@ -54,12 +25,7 @@ impl Blobs {
     ///
     /// # Errors
     /// The first byte cannot be read from any node.
-    pub(crate) async fn read(
-        &self,
-        digest: &Digest,
-        size: u64,
-        range: Range<u64>,
-    ) -> Result<BlobStream, ReadBlobError> {
+    pub(crate) async fn read(&self, digest: &Digest, size: u64, range: Range<u64>) -> Result<BlobStream, BlobError> {
         let is_whole = range.start == 0 && range.end == size && size > 0;
         match FileReader::open(self.disk().clone(), *digest, range.clone()).await {
             Ok(Some((file, first))) if file.is_checked() => {
@@ -84,7 +50,7 @@ impl Blobs {
         }
         let remote = self.read_remote(digest, size, range, false).await?;
         match is_whole {
-            true => Ok(BlobStream::new(verified(remote, *digest, || {}))),
+            true => Ok(Box::pin(verified(remote, *digest, || {}))),
             false => Ok(remote),
         }
     }
@@ -99,11 +65,11 @@ impl Blobs {
         first: Bytes,
     ) -> BlobStream {
         range.start += first.len() as u64;
-        let reading = Reading { blobs: self.clone(), digest, size, range, source: Source::File(file) };
+        let reading = Reading { blobs: self.clone(), digest, size, range, source: ReadSource::File(file) };
         let rest =
             stream::unfold(reading, |mut reading| async move { reading.next().await.map(|item| (item, reading)) });
         let first = (!first.is_empty()).then_some(Ok(first));
-        BlobStream::new(stream::iter(first).chain(rest))
+        Box::pin(stream::iter(first).chain(rest))
     }
 
     /// Streams this node's copy without checksums, and hashes it on the way. `None` if it turns out to be damaged
@@ -114,17 +80,17 @@ impl Blobs {
         local: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Option<BlobStream> {
         let blobs = self.clone();
-        let mut hashed = verified(BlobStream::new(local), digest, move || blobs.suspect(digest)).boxed();
+        let mut hashed = verified(Box::pin(local), digest, move || blobs.suspect(digest)).boxed();
         let first = hashed.next().await?.ok()?;
         self.suspect(digest);
-        Some(BlobStream::new(stream::once(async { Ok(first) }).chain(hashed)))
+        Some(Box::pin(stream::once(async { Ok(first) }).chain(hashed)))
     }
 
     /// Counts a file that has disappeared as missing, so that repair fetches it.
     fn missed(&self, digest: &Digest, size: u64) {
         if self.tally().is_held(digest) {
             tracing::warn!(%digest, "this node's copy of a blob is missing; fetching it again");
-            self.tally().record(digest, size, Found::Missing);
+            self.tally().record(digest, size, Presence::Missing);
         }
     }
 
@@ -144,7 +110,7 @@ impl Blobs {
             }
         }
         let (blobs, digest) = (self.clone(), *digest);
-        Ok(Some(BlobStream::new(file.after(first).inspect_err(move |_| blobs.suspect(digest)))))
+        Ok(Some(Box::pin(file.after(first).inspect_err(move |_| blobs.suspect(digest)))))
     }
 
     /// Streams a blob from other nodes. With `only_checked`, only from copies that have checksums.
@@ -154,9 +120,9 @@ impl Blobs {
         size: u64,
         range: Range<u64>,
         only_checked: bool,
-    ) -> Result<BlobStream, ReadBlobError> {
-        let keeper = match range.start == 0 && range.end == size && self.belongs_here(digest) {
-            true => Keeper::begin(self, *digest, size).await,
+    ) -> Result<BlobStream, BlobError> {
+        let read_repair = match range.start == 0 && range.end == size && self.belongs_here(digest) {
+            true => ReadRepair::begin(self, *digest, size).await,
             false => None,
         };
         let mut remote = Remote {
@@ -167,12 +133,12 @@ impl Blobs {
             holders: self.holders_to_ask(digest),
             progressed: false,
             chunks: None,
-            keeper,
+            read_repair,
         };
-        let Some(first) = remote.next().await else { return Ok(BlobStream(stream::empty().boxed())) };
-        let first = first.map_err(|_| ReadBlobError::Unreachable)?;
+        let Some(first) = remote.next().await else { return Ok(stream::empty().boxed()) };
+        let first = first.map_err(|_| BlobError::Unreachable)?;
         let rest = stream::unfold(remote, |mut remote| async move { remote.next().await.map(|item| (item, remote)) });
-        Ok(BlobStream(stream::once(async { Ok(first) }).chain(rest).boxed()))
+        Ok(stream::once(async { Ok(first) }).chain(rest).boxed())
     }
 
     /// Whether this node or another one that answers has a copy of a blob that is stored as a file.
@@ -203,7 +169,7 @@ impl Blobs {
     }
 
     /// The names of the nodes that should store a copy, sorted. Those that cannot be reached are marked.
-    pub(crate) fn keepers(&self, digest: &Digest) -> Vec<String> {
+    pub(crate) fn holder_names(&self, digest: &Digest) -> Vec<String> {
         let members = self.consensus().members();
         let placed = placement::placed(digest, &members, self.copies_of(digest));
         let keepers = members.iter().filter(|member| placed.contains(&member.id));
@@ -235,17 +201,17 @@ struct Reading {
     size: u64,
     /// What has not been read yet.
     range: Range<u64>,
-    source: Source,
+    source: ReadSource,
 }
 
-enum Source {
+enum ReadSource {
     File(FileReader),
     Others(BlobStream),
 }
 
 impl Reading {
     async fn next(&mut self) -> Option<io::Result<Bytes>> {
-        if let Source::File(file) = &mut self.source {
+        if let ReadSource::File(file) = &mut self.source {
             match file.next().await? {
                 Ok(piece) => {
                     self.range.start += piece.len() as u64;
@@ -257,15 +223,15 @@ impl Reading {
                     self.blobs.suspect(digest);
                     // The bytes already sent can no longer be hashed, so only copies with checksums can be used.
                     match self.blobs.read_remote(&digest, self.size, self.range.clone(), true).await {
-                        Ok(others) => self.source = Source::Others(others),
+                        Ok(others) => self.source = ReadSource::Others(others),
                         Err(_) => return Some(Err(error)),
                     }
                 }
             }
         }
         match &mut self.source {
-            Source::File(_) => None,
-            Source::Others(others) => others.next().await,
+            ReadSource::File(_) => None,
+            ReadSource::Others(others) => others.next().await,
         }
     }
 }
@@ -281,7 +247,7 @@ struct Remote {
     holders: VecDeque<Member>,
     progressed: bool,
     chunks: Option<BoxStream<'static, io::Result<Bytes>>>,
-    keeper: Option<Keeper>,
+    read_repair: Option<ReadRepair>,
 }
 
 impl Remote {
@@ -292,15 +258,15 @@ impl Remote {
             }
             if let Some(chunk) = self.chunk().await {
                 self.range.start += chunk.len() as u64;
-                if let Some(keeper) = &mut self.keeper {
-                    keeper.push(&chunk).await;
+                if let Some(read_repair) = &mut self.read_repair {
+                    read_repair.push(&chunk).await;
                 }
                 return Some(Ok(chunk));
             }
             self.chunks = None;
         }
-        // When the keeper is dropped after the last byte, it seals its copy.
-        self.keeper = None;
+        // When this is dropped after the last byte, it seals its copy.
+        self.read_repair = None;
         None
     }
 

@@ -12,7 +12,7 @@ const LISTED_MAX: usize = 20_000;
 
 /// The result of looking for one blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum Presence {
     /// It belongs here and is here.
     Held,
     /// It belongs here, but is missing.
@@ -55,9 +55,9 @@ pub(crate) struct Compared {
 
 /// The blobs that a full comparison has found.
 #[derive(Default)]
-pub(crate) struct Seen(HashSet<u64>);
+pub(crate) struct ScannedBlobs(HashSet<u64>);
 
-impl Seen {
+impl ScannedBlobs {
     /// Adds a blob.
     pub(crate) fn add(&mut self, digest: &Digest) {
         self.0.insert(digest.hashed());
@@ -102,11 +102,11 @@ impl Tally {
     }
 
     /// Records the result of looking for a blob.
-    pub(crate) fn record(&self, digest: &Digest, size: u64, found: Found) {
+    pub(crate) fn record(&self, digest: &Digest, size: u64, found: Presence) {
         let mut state = self.state.lock();
         match found {
-            Found::Held => state.hold(digest, size),
-            Found::Missing => {
+            Presence::Held => state.hold(digest, size),
+            Presence::Missing => {
                 let is_nowhere = state.nowhere.contains(&digest.hashed());
                 state.forget(digest);
                 if is_nowhere {
@@ -119,19 +119,19 @@ impl Tally {
                     state.listed_missing.insert(*digest, size);
                 }
             }
-            Found::Surplus => {
+            Presence::Surplus => {
                 state.forget(digest);
                 state.surplus.insert(digest.hashed());
                 if state.listed_surplus.len() < LISTED_MAX {
                     state.listed_surplus.insert(*digest);
                 }
             }
-            Found::Elsewhere => state.forget(digest),
+            Presence::Elsewhere => state.forget(digest),
         }
     }
 
     /// Records that a blob was made durable here. A blob that no repository names yet is counted later.
-    pub(crate) fn came(&self, digest: &Digest) {
+    pub(crate) fn stored(&self, digest: &Digest) {
         let mut state = self.state.lock();
         if let Some(size) = state.missing.get(&digest.hashed()).copied() {
             state.hold(digest, size);
@@ -170,7 +170,7 @@ impl Tally {
     }
 
     /// Records a full comparison, and forgets the blobs that it did not find.
-    pub(crate) fn compared(&self, seen: &Seen, by: Compared) {
+    pub(crate) fn compared(&self, seen: &ScannedBlobs, by: Compared) {
         let mut state = self.state.lock();
         state.held.retain(|key, _| seen.0.contains(key));
         state.missing.retain(|key, _| seen.0.contains(key));
@@ -221,18 +221,18 @@ mod tests {
     #[test]
     fn counts_follow_what_comes() {
         let tally = Tally::default();
-        tally.record(&digest(1), 10, Found::Held);
-        tally.record(&digest(2), 20, Found::Missing);
-        tally.record(&digest(2), 20, Found::Missing);
-        tally.record(&digest(3), 30, Found::Surplus);
+        tally.record(&digest(1), 10, Presence::Held);
+        tally.record(&digest(2), 20, Presence::Missing);
+        tally.record(&digest(2), 20, Presence::Missing);
+        tally.record(&digest(3), 30, Presence::Surplus);
         assert_eq!(counts(&tally), [1, 10, 1, 20, 1]);
         assert_eq!(tally.missing(10, |_| false), [(digest(2), 20)]);
         assert_eq!(tally.surplus(), [digest(3)]);
-        tally.came(&digest(2));
+        tally.stored(&digest(2));
         tally.forget(&digest(3));
         assert_eq!(counts(&tally), [2, 30, 0, 0, 0]);
         assert!(tally.missing(10, |_| false).is_empty() && tally.surplus().is_empty());
-        tally.record(&digest(1), 10, Found::Elsewhere);
+        tally.record(&digest(1), 10, Presence::Elsewhere);
         assert_eq!(counts(&tally), [1, 20, 0, 0, 0]);
     }
 
@@ -242,25 +242,25 @@ mod tests {
         let counts = |tally: &Tally| (tally.counts().missing, tally.counts().nowhere, tally.counts().nowhere_bytes);
         tally.nowhere(&digest(1));
         assert_eq!(counts(&tally), (0, 0, 0));
-        tally.record(&digest(1), 10, Found::Missing);
+        tally.record(&digest(1), 10, Presence::Missing);
         tally.nowhere(&digest(1));
-        tally.record(&digest(1), 10, Found::Missing);
-        tally.record(&digest(2), 20, Found::Missing);
+        tally.record(&digest(1), 10, Presence::Missing);
+        tally.record(&digest(2), 20, Presence::Missing);
         assert_eq!(counts(&tally), (2, 1, 10));
-        tally.came(&digest(1));
+        tally.stored(&digest(1));
         tally.forget_missing(&digest(1));
         assert_eq!((tally.is_held(&digest(1)), counts(&tally)), (true, (1, 0, 0)));
         tally.nowhere(&digest(2));
-        tally.compared(&Seen::default(), Compared::default());
+        tally.compared(&ScannedBlobs::default(), Compared::default());
         assert_eq!(counts(&tally), (0, 0, 0));
     }
 
     #[test]
     fn what_a_comparison_does_not_see_is_forgotten() {
         let tally = Tally::default();
-        tally.record(&digest(1), 10, Found::Held);
-        tally.record(&digest(2), 20, Found::Missing);
-        let mut seen = Seen::default();
+        tally.record(&digest(1), 10, Presence::Held);
+        tally.record(&digest(2), 20, Presence::Missing);
+        let mut seen = ScannedBlobs::default();
         seen.add(&digest(1));
         tally.compared(&seen, Compared { layout: 7, rules: 8 });
         assert_eq!(counts(&tally), [1, 10, 0, 0, 0]);
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn a_blob_that_no_repository_names_yet_is_not_counted() {
         let tally = Tally::default();
-        tally.came(&digest(1));
+        tally.stored(&digest(1));
         assert_eq!(counts(&tally), [0; 5]);
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flotilla_storage::{Digest, Hasher};
 use futures::{Stream, StreamExt, stream};
 
-use super::read::BlobStream;
+use super::BlobStream;
 
 /// Streams `blob`. The last piece only follows if all bytes match the digest; otherwise, `damaged` is called.
 pub(crate) fn verified(
@@ -78,7 +78,7 @@ mod tests {
             move || told.store(true, Ordering::Relaxed)
         };
         let digest = Digest::of(Algorithm::Sha256, content.as_bytes());
-        let items: Vec<_> = verified(BlobStream::new(stream::iter(pieces)), digest, damaged).collect().await;
+        let items: Vec<_> = verified(Box::pin(stream::iter(pieces)), digest, damaged).collect().await;
         let came: String = items.iter().flatten().map(|piece| String::from_utf8_lossy(piece)).collect();
         (came, items.iter().any(Result::is_err), told.load(Ordering::Relaxed))
     }

@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
 
+use crate::blocking::blocking;
+
 /// How many bytes of one file may wait for the disk before the sender has to wait.
 const QUEUED_MAX: usize = 2 * 1024 * 1024;
 
@@ -21,7 +23,7 @@ static ROOM: Semaphore = Semaphore::const_new(ALL_QUEUED_MAX);
 /// A staging file, and the pieces that are still being written to it.
 ///
 /// Every wait can be cancelled. Pieces that were accepted are still written, and the next call continues after them.
-pub(crate) struct Writer {
+pub(crate) struct StagingWriter {
     /// `None` while pieces are being written, and after a panic during that.
     staging: Option<Staging>,
     running: Option<JoinHandle<(Staging, Result<(), StorageError>)>>,
@@ -43,7 +45,7 @@ struct Piece {
     _room: (OwnedSemaphorePermit, SemaphorePermit<'static>),
 }
 
-impl Writer {
+impl StagingWriter {
     /// Continues at the end of `staging`.
     pub(crate) fn new(staging: Staging) -> Self {
         let length = staging.len();
@@ -137,10 +139,10 @@ impl Writer {
         blocking(move || staging.seal(&digest)).await?
     }
 
-    /// [`Writer::seal`] for a copy. It is not hashed if its checksums have the digest `sums`.
+    /// [`StagingWriter::seal`] for a copy. It is not hashed if its checksums have the digest `sums`.
     ///
     /// # Errors
-    /// See [`Writer::seal`].
+    /// See [`StagingWriter::seal`].
     pub(crate) async fn seal_copy(mut self, digest: Digest, sums: Digest) -> Result<u64, SealError> {
         self.flush().await?;
         let staging = self.take()?;
@@ -191,21 +193,13 @@ fn write_queued(staging: &mut Staging, queue: &Mutex<Queue>) -> Result<(), Stora
     }
 }
 
-impl Drop for Writer {
+impl Drop for StagingWriter {
     fn drop(&mut self) {
         // Removing a large file takes milliseconds, too long for an async thread. A running task drops its own file.
         if let (Some(staging), Ok(runtime)) = (self.staging.take(), tokio::runtime::Handle::try_current()) {
             runtime.spawn_blocking(move || drop(staging));
         }
     }
-}
-
-/// Runs `work` on the blocking pool.
-///
-/// # Errors
-/// `Closed`: the work panicked, or the node is stopping.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, StorageError> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| StorageError::Closed)
 }
 
 #[cfg(test)]
@@ -218,7 +212,7 @@ mod tests {
     async fn pieces_arrive_in_order_and_are_hashed() {
         let folder = tempfile::tempdir().unwrap();
         let disk = BlobStore::open(folder.path(), 0).unwrap();
-        let mut writer = Writer::new(disk.stage().unwrap());
+        let mut writer = StagingWriter::new(disk.stage().unwrap());
         let content: Vec<u8> = (0..3_000_000u32).map(|number| (number % 251) as u8).collect();
         for piece in content.chunks(77_777) {
             writer.write(Bytes::copy_from_slice(piece)).await.unwrap();
@@ -233,7 +227,7 @@ mod tests {
     async fn a_slow_disk_holds_senders_back_before_all_files_together_fill_the_memory() {
         let folder = tempfile::tempdir().unwrap();
         let disk = BlobStore::open(folder.path(), 0).unwrap();
-        let mut writer = Writer::new(disk.stage().unwrap());
+        let mut writer = StagingWriter::new(disk.stage().unwrap());
         writer.write(Bytes::from_static(b"first")).await.unwrap();
         let others = ROOM.acquire_many(u32::try_from(ALL_QUEUED_MAX).unwrap()).await.unwrap();
         {
@@ -250,7 +244,7 @@ mod tests {
     async fn what_is_queued_is_written_though_its_sender_pauses() {
         let folder = tempfile::tempdir().unwrap();
         let disk = BlobStore::open(folder.path(), 0).unwrap();
-        let mut writer = Writer::new(disk.stage().unwrap());
+        let mut writer = StagingWriter::new(disk.stage().unwrap());
         for _ in 0..100 {
             writer.write(Bytes::from_static(&[7; 10_000])).await.unwrap();
         }
@@ -262,7 +256,7 @@ mod tests {
     async fn what_is_cut_off_leaves_no_trace() {
         let folder = tempfile::tempdir().unwrap();
         let disk = BlobStore::open(folder.path(), 0).unwrap();
-        let mut writer = Writer::new(disk.stage().unwrap());
+        let mut writer = StagingWriter::new(disk.stage().unwrap());
         writer.write(Bytes::from_static(b"kept")).await.unwrap();
         writer.flush().await.unwrap();
         writer.write(Bytes::from_static(b"lost")).await.unwrap();

@@ -21,8 +21,8 @@ use uuid::Uuid;
 use super::output::{complain, say};
 use crate::access::token::operator_proof;
 use crate::http::guard::FLOTILLA_NOT_READY;
-use crate::peers;
 use crate::pem::{self, Pem};
+use crate::secret;
 use crate::timestamp::now;
 
 /// Time limit for requests that only read.
@@ -249,7 +249,7 @@ impl Node {
     fn proof(&self, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
         let Some(cluster) = self.learned.cluster.get() else { return Ok(None) };
         let Some(file) = self.secret_file().filter(|_| is_private(url)) else { return Ok(None) };
-        let proof = operator_proof(&peers::read(file)?, *cluster, now().as_millis() as u64);
+        let proof = operator_proof(&secret::read(file)?, *cluster, now().as_millis() as u64);
         Ok(Some(HeaderValue::try_from(format!("Bearer {proof}"))?))
     }
 
@@ -278,7 +278,7 @@ impl Node {
         let authority = match (&self.node_ca, self.secret_file()) {
             _ if url.scheme() == "http" => return Ok(client),
             (Some(file), _) => pem::certificates(file)?,
-            (None, Some(file)) => Pem::parse(peers::read(file)?.authority.as_bytes())?.certificates()?,
+            (None, Some(file)) => Pem::parse(secret::read(file)?.authority.as_bytes())?.certificates()?,
             (None, None) => return Ok(client),
         };
         let authority = authority.iter().map(|found| Certificate::from_der(found)).collect::<Result<Vec<_>, _>>()?;

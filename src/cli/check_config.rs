@@ -12,8 +12,8 @@ use super::input;
 use super::output::{complain, say};
 use crate::config::{Config, Flags, LEFT_OUT, Loaded};
 use crate::documents;
-use crate::http::tls::{CertificateSource, Identity};
-use crate::peers::ClusterSecret;
+use crate::http::certificate::{CertificateSource, PortCertificate};
+use crate::secret::ClusterSecret;
 
 /// Check a configuration and print it as TOML, with the source of each value.
 ///
@@ -51,9 +51,12 @@ fn problems(config: &Config) -> Vec<(&'static str, anyhow::Error)> {
         ("secret_file", ClusterSecret::check(config)),
         (
             "admission.tls_cert",
-            config.admission.tls().map_or(Ok(()), |tls| Identity::load(CertificateSource::Files(tls)).map(drop)),
+            config.admission.tls().map_or(Ok(()), |tls| PortCertificate::load(CertificateSource::Files(tls)).map(drop)),
         ),
-        ("tls.cert", config.tls.files().map_or(Ok(()), |tls| Identity::load(CertificateSource::Files(tls)).map(drop))),
+        (
+            "tls.cert",
+            config.tls.files().map_or(Ok(()), |tls| PortCertificate::load(CertificateSource::Files(tls)).map(drop)),
+        ),
         (
             "admission.policies",
             config

@@ -12,7 +12,7 @@ use super::data_dir::AtNextStart;
 use super::node::Decommission;
 use super::output::{complain, say, table};
 use crate::api::status::{ClusterStatus, NodeStatus, Verdict};
-use crate::cluster::recovery::Task;
+use crate::cluster::recovery::StartRequest;
 use crate::kubernetes::Installation;
 
 /// Exit status if no node answered.
@@ -101,7 +101,7 @@ impl Recover {
             ensure!(status.responded == own, "{url} is the URL of another node: use that of {name}");
         }
         // If this is refused, the node must not do what an earlier command asked for.
-        Task::cancel(self.start.data_dir())?;
+        StartRequest::cancel(self.start.data_dir())?;
         ensure!(status.verdict == Verdict::NoQuorum, "the cluster has a quorum: there is nothing to recover");
         let known = |status: &ClusterStatus| format!("revision {} ({})", status.log_index, status.last_change);
         say(format_args!("This node has data up to {}.", known(&status)));
@@ -139,7 +139,7 @@ impl Recover {
         }
         let others: Vec<&str> = others.iter().map(|node| node.name.as_str()).collect();
         let consequence = format!("{} will be excluded from the cluster for good", others.join(", "));
-        self.start.request(Task::Recover, &consequence)
+        self.start.request(StartRequest::Recover, &consequence)
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use super::output::say;
-use crate::cluster::recovery::Task;
+use crate::cluster::recovery::StartRequest;
 
 /// A change of a node's own data.
 #[derive(Debug, clap::Args)]
@@ -41,7 +41,7 @@ impl AtNextStart {
     }
 
     /// Has the node do this at its next start, if the operator agrees.
-    pub(super) fn request(&self, task: Task, consequence: &str) -> anyhow::Result<()> {
+    pub(super) fn request(&self, task: StartRequest, consequence: &str) -> anyhow::Result<()> {
         ensure!(self.yes, "{consequence}. Add --yes to continue");
         task.request(&self.data_dir)?;
         say("Restart the node within an hour.");

@@ -12,8 +12,8 @@ use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file};
 use super::api;
 use super::output::{complain, counted, say};
 use crate::cluster::recovery::{each_file, incomplete_images};
-use crate::upkeep::{Reading, take_back};
-use crate::{identity, node};
+use crate::upkeep::{Verification, take_back};
+use crate::{lifecycle, node_id};
 
 /// Verify the log, the state and all blobs of a stopped node.
 ///
@@ -46,7 +46,7 @@ impl Fsck {
             files += 1;
             let path = disk.path(&digest);
             let is_intact = match disk.open_blob(&digest) {
-                Ok(Some(blob)) => Reading::new(blob, digest.algorithm())
+                Ok(Some(blob)) => Verification::new(blob, digest.algorithm())
                     .verify(&digest)
                     .map_err(|error| StorageError::io(&path, error)),
                 Ok(None) => continue,
@@ -65,8 +65,8 @@ impl Fsck {
 
         let read = api::run(async {
             data_dir::check(dir)?;
-            identity::load_or_make(dir)?;
-            identity::cluster_of(dir)?;
+            node_id::load_or_make(dir)?;
+            node_id::cluster_of(dir)?;
             Ok(recovery::read_all(dir).await?)
         });
         let read = read.and_then(|read| {
@@ -77,7 +77,7 @@ impl Fsck {
             let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
             match kind {
                 Some(ErrorKind::StorageFull | ErrorKind::PermissionDenied) => error,
-                _ => error.context(node::remedy(dir)),
+                _ => error.context(lifecycle::remedy(dir)),
             }
         })?;
         let (mut lost, mut elsewhere) = (damaged.clone(), 0_u64);

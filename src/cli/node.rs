@@ -12,7 +12,7 @@ use super::former;
 use super::output::say;
 use crate::api::nodes::Removed;
 use crate::api::status::{ClusterStatus, NodeStatus, Verdict};
-use crate::cluster::recovery::Task;
+use crate::cluster::recovery::StartRequest;
 
 /// How often to check the progress of a drain.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -125,7 +125,7 @@ impl Rebuild {
             }
             false => "The node will lose its log and state, but not its blobs",
         };
-        self.start.request(Task::Rebuild, consequence)?;
+        self.start.request(StartRequest::Rebuild, consequence)?;
         if members.is_empty() {
             let names: Vec<&str> = others.iter().map(|node| node.name.as_str()).collect();
             say(format_args!("It will join the cluster of {}, if its `peers` lists them.", names.join(", ")));
@@ -147,7 +147,7 @@ impl Rebuild {
         let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
         match status.is_ok_and(|(status, _)| status.nodes.iter().any(|node| node.id == own)) {
             true => {
-                Task::cancel(self.start.data_dir())?;
+                StartRequest::cancel(self.start.data_dir())?;
                 Err(error.context("the node cannot leave the cluster, so nothing was changed"))
             }
             false => Err(error.context("the node may have left the cluster: restart it, so that it joins again")),

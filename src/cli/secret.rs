@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use super::api::SECRET_FILE;
 use super::output::say;
-use crate::peers;
+use crate::secret;
 
 /// Create a cluster secret, which the nodes use to trust each other.
 #[derive(Debug, clap::Subcommand)]
@@ -38,14 +38,14 @@ pub(super) struct Ca {
 impl SecretCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let Self::New(New { names }) = self;
-        say(peers::generate(&names)?.trim_end());
+        say(secret::generate(&names)?.trim_end());
         Ok(ExitCode::SUCCESS)
     }
 }
 
 impl Ca {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        say(peers::read(&self.secret_file)?.authority);
+        say(secret::read(&self.secret_file)?.authority);
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -8,7 +8,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::input;
 use crate::config::{Config, Flags, LogFormat};
-use crate::node;
+use crate::lifecycle;
 
 /// Run a node until SIGTERM or Ctrl-C.
 ///
@@ -33,7 +33,7 @@ impl Serve {
             .enable_all()
             .build()
             .context("cannot start the runtime")?;
-        if let Err(error) = runtime.block_on(node::run(config)) {
+        if let Err(error) = runtime.block_on(lifecycle::run(config)) {
             // Written to the log, so that the reason is also there in JSON format.
             tracing::error!("node stopped: {error:#}");
             return Ok(ExitCode::FAILURE);

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_raft::network::Dialer;
-use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tag, recovery};
+use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tag, Tasks, recovery};
 use flotilla_storage::{BlobStore, Digest, StorageError, data_dir, durable_file};
-use tokio_util::sync::CancellationToken;
 
-use crate::identity;
+use crate::blocking::blocking;
+use crate::node_id;
 
 const FILE: &str = "next-start";
 
@@ -31,14 +31,14 @@ const PAGE: usize = 1000;
 
 /// A change of a node's own data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Task {
+pub(crate) enum StartRequest {
     /// Form a new cluster from this data.
     Recover,
     /// Delete everything except blobs, to join a cluster as a new node.
     Rebuild,
 }
 
-impl Task {
+impl StartRequest {
     const ALL: [(Self, &'static str); 2] = [(Self::Recover, "recover"), (Self::Rebuild, "rebuild")];
 
     /// Has the node do this at its next start. Blocks.
@@ -82,27 +82,24 @@ impl Task {
 
 /// Whether this node will form a new cluster at its next start. Blocks.
 pub(crate) fn is_recovery_requested(dir: &Path) -> bool {
-    Task::requested(dir).is_ok_and(|task| task == Some(Task::Recover))
+    StartRequest::requested(dir).is_ok_and(|task| task == Some(StartRequest::Recover))
 }
 
 /// Withdraws a request to form a new cluster as soon as the old one has a quorum: there would be two clusters.
-pub(crate) async fn withdraw_once_healthy(consensus: Consensus, dir: PathBuf, stop: CancellationToken) {
-    while stop.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
-        if !consensus.quorum_reachable() || consensus.leader().is_none() {
-            continue;
-        }
-        let dir = dir.clone();
+pub(crate) fn withdraw_once_healthy(tasks: &Tasks, consensus: Consensus, dir: PathBuf) {
+    tasks.every("recovery request", Duration::ZERO, &(consensus, dir), |(consensus, dir)| async move {
+        // The pause comes first: just after its start, a node does not know whom it reaches.
+        tokio::time::sleep(LOOK_EVERY).await;
+        let has_quorum = consensus.quorum_reachable() && consensus.leader().is_some();
         let withdraw = move || {
-            if Task::requested(&dir)? == Some(Task::Recover) {
-                Task::cancel(&dir)?;
+            if has_quorum && StartRequest::requested(&dir)? == Some(StartRequest::Recover) {
+                StartRequest::cancel(&dir)?;
                 tracing::warn!("ignoring the request to form a new cluster: the cluster has a quorum again");
             }
             anyhow::Ok(())
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(withdraw).await {
-            tracing::warn!(reason = format!("{error:#}"), "cannot withdraw the request to form a new cluster");
-        }
-    }
+        blocking(withdraw).await?
+    });
 }
 
 /// Forms a new cluster if this was requested and the old one has no majority. If this is interrupted, the next start begins
@@ -116,26 +113,26 @@ pub(crate) fn recover_if_requested(
     blobs: &BlobStore,
     dialer: impl FnOnce() -> anyhow::Result<Dialer>,
 ) -> anyhow::Result<()> {
-    if Task::requested(dir)? != Some(Task::Recover) {
+    if StartRequest::requested(dir)? != Some(StartRequest::Recover) {
         return Ok(());
     }
-    if !Task::has_begun(dir)? {
-        let (own, dialer) = (identity::load_or_make(dir)?, dialer()?);
+    if !StartRequest::has_begun(dir)? {
+        let (own, dialer) = (node_id::load_or_make(dir)?, dialer()?);
         let majority = recovery::majority_runs(dir, own, &dialer, QUORUM_WITHIN);
         if tokio::runtime::Handle::current().block_on(majority).context("cannot recover the cluster")? {
             tracing::warn!("ignoring the request to form a new cluster: a majority of the old one is running again");
-            return Task::cancel(dir);
+            return StartRequest::cancel(dir);
         }
-        Task::Recover.write(dir, BEGUN)?;
+        StartRequest::Recover.write(dir, BEGUN)?;
     }
     // Lost nodes that come back know the old id. If this node answered to it, they could outvote it.
-    let id = identity::renew(dir)?;
+    let id = node_id::renew(dir)?;
     let registry = tokio::runtime::Handle::current().block_on(recovery::secede(dir, id, record));
     let registry = registry.context("cannot recover the cluster")?;
     let lost = report_lost(&registry, blobs)?;
-    identity::leave_cluster(dir)?;
+    node_id::leave_cluster(dir)?;
     tracing::warn!(images_without_all_blobs = lost, "formed a new cluster from the data of this node");
-    Task::cancel(dir)
+    StartRequest::cancel(dir)
 }
 
 /// Deletes everything except blobs if this was requested and one of the `peers` has a cluster to join. If this is
@@ -148,10 +145,10 @@ pub(crate) fn rebuild_if_requested(
     peers: &[String],
     dialer: impl FnOnce() -> anyhow::Result<Dialer>,
 ) -> anyhow::Result<()> {
-    if Task::requested(dir)? != Some(Task::Rebuild) {
+    if StartRequest::requested(dir)? != Some(StartRequest::Rebuild) {
         return Ok(());
     }
-    if !Task::has_begun(dir)? {
+    if !StartRequest::has_begun(dir)? {
         let dialer = dialer()?;
         if !tokio::runtime::Handle::current().block_on(recovery::cluster_runs(peers, &dialer, QUORUM_WITHIN))? {
             // This may be the last node that knows the images.
@@ -160,10 +157,10 @@ pub(crate) fn rebuild_if_requested(
             );
             return Ok(());
         }
-        Task::Rebuild.write(dir, BEGUN)?;
+        StartRequest::Rebuild.write(dir, BEGUN)?;
     }
     // First, so that a node with the old id never has an empty log: it would have forgotten its votes.
-    identity::renew(dir)?;
+    node_id::renew(dir)?;
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -175,10 +172,10 @@ pub(crate) fn rebuild_if_requested(
         }
     }
     durable_file::sync_folder(dir)?;
-    identity::forget_cluster(dir)?;
+    node_id::forget_cluster(dir)?;
     data_dir::repair(dir)?;
     tracing::warn!("deleted everything except blobs, to join the cluster as a new node");
-    Task::cancel(dir)
+    StartRequest::cancel(dir)
 }
 
 /// Logs each tag whose image is not complete on this disk. Returns their number.

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use actix_web::body::{self, BodySize, BoxBody, MessageBody as _, SizedStream};
+use actix_web::HttpRequest;
 use actix_web::error::PayloadError;
 use actix_web::http::header::CONTENT_LENGTH;
-use actix_web::{HttpRequest, HttpResponse};
 use bytes::{Bytes, BytesMut};
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt};
 
 use crate::http::error::HttpError;
 use crate::http::guard::check_again;
@@ -57,7 +56,7 @@ where
     let mut pace = Pace::in_memory(pause);
     while let Some(chunk) = pace.wait(pause, chunks.next()).await.ok_or_else(HttpError::stalled)? {
         let chunk = chunk?;
-        pace.came(chunk.len());
+        pace.stored(chunk.len());
         if !share.grow(chunk.len()) {
             return Err(HttpError::busy("too many request bodies are in memory; try again later"));
         }
@@ -76,18 +75,6 @@ where
     match promised {
         Some(length) if length != body.len() as u64 => Err(HttpError::cut_short()),
         _ => Ok(body.freeze()),
-    }
-}
-
-/// Removes the body from a response to HEAD, but keeps its length.
-pub(crate) fn strip_body(answer: HttpResponse) -> HttpResponse {
-    match answer.body().size() {
-        BodySize::Sized(size) => answer
-            .map_body(|_, _| SizedStream::new(size, stream::empty::<std::io::Result<Bytes>>()))
-            .map_into_boxed_body(),
-        // The stream may be endless.
-        BodySize::Stream => answer.map_body(|_, _| BoxBody::new(body::None::new())),
-        BodySize::None => answer,
     }
 }
 

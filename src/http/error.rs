@@ -5,16 +5,18 @@ use std::fmt;
 use actix_web::error::PayloadError;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{ACCEPT_RANGES, ALLOW, CONTENT_RANGE, ETAG, HeaderName, HeaderValue, RETRY_AFTER};
-use actix_web::{HttpResponse, ResponseError, web};
+use actix_web::{HttpResponse, ResponseError};
 use bytesize::ByteSize;
 use flotilla_raft::{InvalidName, ProposeError, ReadError, Refusal};
 use flotilla_storage::{Digest, ParseDigestError, StorageError};
 use serde::Serialize;
 use serde_json::json;
 
-use super::revision::FLOTILLA_REVISION;
+use super::FLOTILLA_REVISION;
 use super::{checked, decimal};
 use crate::access::LoginError;
+use crate::blobs::BlobError;
+use crate::blocking::blocking;
 use crate::http::request_id;
 
 /// The specification's error codes that this registry uses, and two of its own: `UNAVAILABLE` and `UNKNOWN`.
@@ -335,6 +337,15 @@ impl From<StorageError> for HttpError {
     }
 }
 
+impl From<BlobError> for HttpError {
+    fn from(error: BlobError) -> Self {
+        match error {
+            BlobError::TooFewCopies | BlobError::Unreachable => Self::unavailable(error.to_string()),
+            BlobError::Storage(error) => error.into(),
+        }
+    }
+}
+
 impl From<InvalidName> for HttpError {
     fn from(error: InvalidName) -> Self {
         let message = error.to_string();
@@ -373,16 +384,16 @@ fn outcome_unknown() -> HttpError {
     )
 }
 
-/// Runs blocking work on a separate thread.
+/// [`blocking`] for handlers.
 ///
 /// # Errors
 /// Those of the work; 503 while the node is stopping.
-pub(crate) async fn blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, HttpError>
+pub(crate) async fn blocking_http<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, HttpError>
 where
     T: Send + 'static,
     E: Into<HttpError> + Send + 'static,
 {
-    web::block(work).await.map_err(|_| stopping())?.map_err(Into::into)
+    blocking(work).await.map_err(|_| stopping())?.map_err(Into::into)
 }
 
 fn stopping() -> HttpError {

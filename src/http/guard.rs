@@ -4,7 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actix_web::body::{BoxBody, MessageBody};
+use actix_web::body::{self, BodySize, BoxBody, MessageBody, SizedStream};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::error::InternalError;
 use actix_web::http::header::{
@@ -16,11 +16,11 @@ use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, web};
 use bytes::Bytes;
 use flotilla_raft::{Consensus, RepositoryName, actor};
-use futures::FutureExt as _;
+use futures::{FutureExt as _, stream};
 use ipnet::IpNet;
 use tracing::Instrument as _;
 
-use super::body::strip_body;
+use super::certificate::PortCertificate;
 use super::connection::Connection;
 use super::error::{Code, HttpError};
 use super::mirror::Mirror;
@@ -29,7 +29,6 @@ use super::readiness::Readiness;
 use super::record::{Audited, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
 use super::request_id;
 use super::route::{Answers, Route, is_page};
-use super::tls::Identity;
 use crate::access::{Access, Client, LoginError, OPERATOR, Reason, credentials, decode_basic, token};
 use crate::audit::AuditLog;
 use crate::config::{Auth, Config};
@@ -37,9 +36,6 @@ use crate::documents::access::Permission;
 
 /// docker recognises a registry by this header.
 const DOCKER_DISTRIBUTION_API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
-
-/// The path on the peer port for upload requests that other nodes forward.
-pub(crate) const FORWARDED_UPLOADS: &str = "/peer/v1/uploads/";
 
 /// The header of a refusal by a node that cannot serve clients yet or any more. It has not begun with the request, so
 /// another node can be asked, also to change something.
@@ -111,9 +107,9 @@ impl Guard {
         audit: Option<AuditLog>,
         metrics: RequestMetrics,
         config: &Config,
-        identity: Option<Arc<Identity>>,
+        certificate: Option<Arc<PortCertificate>>,
     ) -> Self {
-        let mirror = Mirror::new(consensus.clone(), config, identity);
+        let mirror = Mirror::new(consensus.clone(), config, certificate);
         Self {
             consensus,
             readiness,
@@ -472,26 +468,31 @@ async fn handle(
     }
 }
 
-/// The peer port's part of this middleware. Forwarded uploads belong to clients, so a stopping node waits for them.
+/// The peer port's part of this middleware. With `readiness`, a stopping node waits for the request.
 /// Request bodies are kept for the reason that [`RequestBody`] gives.
 pub(crate) async fn keep_body(
+    readiness: Option<&Readiness>,
     mut request: ServiceRequest,
-    next: Next<impl MessageBody + 'static>,
+    next: impl AsyncFnOnce(ServiceRequest) -> Result<ServiceResponse, Error>,
 ) -> Result<ServiceResponse<ResponseBody>, Error> {
-    let is_clients = request.path().starts_with(FORWARDED_UPLOADS);
-    let readiness = request.app_data::<web::Data<Readiness>>().filter(|_| is_clients);
     let in_flight = readiness.map(|readiness| Rc::new(readiness.request()));
     let kept = RequestBody::of(&mut request, in_flight.clone());
     let actor = request.headers().get(FLOTILLA_ACTOR).and_then(|actor| std::str::from_utf8(actor.as_bytes()).ok());
     let actor = actor.unwrap_or_default().into();
-    let answer = request_id::with(request_id::of(&request), actor::on_behalf_of(actor, next.call(request))).await?;
-    Ok(answer.map_body(|_, body| ResponseBody {
-        body: body.boxed(),
-        rest: Bytes::new(),
-        in_flight,
-        record: None,
-        _request: kept,
-    }))
+    let answer = request_id::with(request_id::of(&request), actor::on_behalf_of(actor, next(request))).await?;
+    Ok(answer.map_body(|_, body| ResponseBody { body, rest: Bytes::new(), in_flight, record: None, _request: kept }))
+}
+
+/// Removes the body from a response to HEAD, but keeps its length.
+fn strip_body(answer: HttpResponse) -> HttpResponse {
+    match answer.body().size() {
+        BodySize::Sized(size) => answer
+            .map_body(|_, _| SizedStream::new(size, stream::empty::<std::io::Result<Bytes>>()))
+            .map_into_boxed_body(),
+        // The stream may be endless.
+        BodySize::Stream => answer.map_body(|_, _| BoxBody::new(body::None::new())),
+        BodySize::None => answer,
+    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use reqwest::Url;
 
-use super::tls::Identity;
+use super::certificate::PortCertificate;
 use crate::config::Config;
 use crate::documents::registry_host::host_of;
 use crate::documents::upstreams::{Named, Upstreams};
@@ -28,14 +28,14 @@ pub(super) struct Mirror {
     consensus: Consensus,
     /// The names in `tls.names`.
     names: Vec<String>,
-    identity: Option<Arc<Identity>>,
+    certificate: Option<Arc<PortCertificate>>,
     reported: Mutex<BTreeSet<String>>,
 }
 
 impl Mirror {
-    pub(super) fn new(consensus: Consensus, config: &Config, identity: Option<Arc<Identity>>) -> Self {
+    pub(super) fn new(consensus: Consensus, config: &Config, certificate: Option<Arc<PortCertificate>>) -> Self {
         let names = config.tls.names.iter().map(|name| name.to_lowercase()).collect();
-        Self { upstreams: Upstreams::default(), consensus, names, identity, reported: Mutex::default() }
+        Self { upstreams: Upstreams::default(), consensus, names, certificate, reported: Mutex::default() }
     }
 
     /// The repository here; `None` if the image belongs to another registry, and no upstream covers it. `url` is the one
@@ -77,7 +77,7 @@ impl Mirror {
             return true;
         }
         // Nobody has told the cluster its names yet. Public registries have no port.
-        let is_certified = || self.identity.as_ref().is_some_and(|identity| identity.is_valid_for(host));
+        let is_certified = || self.certificate.as_ref().is_some_and(|certificate| certificate.is_valid_for(host));
         !has_names && (host != registry || is_certified())
     }
 

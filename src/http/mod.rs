@@ -1,6 +1,7 @@
 //! What every request on the client port passes through: routes, the guard, errors, bodies and their limits.
 
 pub(crate) mod body;
+pub(crate) mod certificate;
 pub(crate) mod connection;
 pub(crate) mod error;
 pub(crate) mod freshness;
@@ -16,12 +17,14 @@ pub(crate) mod request;
 pub(crate) mod request_id;
 pub(crate) mod revision;
 pub(crate) mod route;
-pub(crate) mod tls;
 
 use actix_web::http::header::{HeaderName, HeaderValue};
 
 /// The digest of the content in a response, as the client named it.
 pub(crate) const DOCKER_CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
+
+/// The log index at which the returned data last changed.
+pub(crate) const FLOTILLA_REVISION: HeaderName = HeaderName::from_static("flotilla-revision");
 
 /// A number as a header value.
 pub(crate) fn decimal(number: u64) -> HeaderValue {

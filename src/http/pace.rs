@@ -49,7 +49,7 @@ impl Pace {
     }
 
     /// Counts bytes that arrived.
-    pub(crate) fn came(&mut self, bytes: usize) {
+    pub(crate) fn stored(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
     }
 }
@@ -78,7 +78,7 @@ mod tests {
             let (mut pace, mut ended) = (Pace::new(pause), false);
             for _ in 0..20 {
                 ended |= pace.wait(pause, tokio::time::sleep(between)).await.is_none();
-                pace.came(bytes);
+                pace.stored(bytes);
             }
             assert_eq!(ended, is_ended, "{bytes} bytes at a time");
         }

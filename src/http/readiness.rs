@@ -11,11 +11,11 @@ use tokio_util::sync::CancellationToken;
 /// Shared by the probes, the client port and the code that starts and stops a node. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Readiness {
-    shared: Arc<Shared>,
+    shared: Arc<ReadinessState>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct ReadinessState {
     started: AtomicBool,
     waits_for: Mutex<String>,
     caught_up: AtomicBool,

@@ -25,10 +25,10 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
 use super::DOCKER_CONTENT_DIGEST;
+use super::FLOTILLA_REVISION;
 use super::last_hour::LastHour;
 use super::readiness::InFlight;
 use super::request::text;
-use super::revision::FLOTILLA_REVISION;
 use super::route::{MANIFEST, is_page};
 use crate::access::{Client, Reason};
 use crate::audit::{AuditLog, AuditRecord};

@@ -5,12 +5,10 @@ use actix_web::http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use serde::Serialize;
 
+use super::FLOTILLA_REVISION;
 use super::decimal;
 use super::error::{Code, HttpError};
 use super::freshness::Freshness;
-
-/// The log index at which the returned data last changed.
-pub(crate) const FLOTILLA_REVISION: HeaderName = HeaderName::from_static("flotilla-revision");
 
 /// A JSON response with its revision, and a warning if it may be stale.
 pub(crate) fn at_revision(revision: u64, freshness: Freshness, document: &impl Serialize) -> HttpResponse {

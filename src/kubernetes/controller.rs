@@ -4,11 +4,10 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::Consensus;
-use tokio_util::sync::CancellationToken;
+use flotilla_raft::{Consensus, Task};
 
 use super::Installation;
-use super::events::{Notice, Seen, Watch};
+use super::events::{ClusterView, Notice, Watch};
 
 /// How often to look.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -29,12 +28,13 @@ pub(crate) struct Controller<Authority, Damaged> {
 }
 
 impl<Authority: Fn() -> String, Damaged: Fn() -> u64> Controller<Authority, Damaged> {
-    /// Runs until `stop`.
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self, task: Task) {
         // Until the API server has answered, no member counts as one without a pod.
-        let (mut watch, mut replicas, mut complained) = (Watch::default(), usize::MAX, false);
+        let (mut watch, mut replicas) = (Watch::default(), usize::MAX);
         let mut pending: VecDeque<(u64, Notice)> = VecDeque::new();
-        while stop.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
             let leads = self.consensus.leader() == Some(self.consensus.node_id());
             let mut problem = None;
             if leads {
@@ -54,10 +54,7 @@ impl<Authority: Fn() -> String, Damaged: Fn() -> u64> Controller<Authority, Dama
                     Err(error) => problem = Some(error),
                 }
             }
-            if let Some(error) = problem.as_ref().filter(|_| !complained) {
-                tracing::warn!(error = format!("{error:#}"), "cannot update objects in Kubernetes; retrying");
-            }
-            complained = problem.is_some();
+            task.report(problem.map_or(Ok(()), |error| Err(error.context("cannot update objects in Kubernetes"))));
         }
     }
 
@@ -73,7 +70,7 @@ impl<Authority: Fn() -> String, Damaged: Fn() -> u64> Controller<Authority, Dama
         Ok(self.installation.size().await?.map(|size| size.replicas))
     }
 
-    fn look(&self, leads: bool, replicas: usize) -> Seen {
+    fn look(&self, leads: bool, replicas: usize) -> ClusterView {
         let consensus = &self.consensus;
         let members = consensus.members();
         let draining = members.iter().find(|member| leads && member.seat.draining).map(|member| {
@@ -86,7 +83,7 @@ impl<Authority: Fn() -> String, Damaged: Fn() -> u64> Controller<Authority, Dama
             .iter()
             .filter(|member| leads && !consensus.reachable(member.id) && has_no_pod(&member.record.name))
             .map(|member| member.record.name.clone());
-        Seen {
+        ClusterView {
             name: consensus.record().name.clone(),
             leads,
             quorum_lost_for: consensus.quorum_lost_for(),

@@ -30,7 +30,7 @@ impl Notice {
 
 /// What a node sees of the cluster at one moment.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Seen {
+pub(super) struct ClusterView {
     /// Its own name.
     pub(super) name: String,
     pub(super) leads: bool,
@@ -48,7 +48,7 @@ pub(super) struct Seen {
 /// Notices what changes.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    last: Seen,
+    last: ClusterView,
     has_quorum: Option<bool>,
     /// The members without pods that were reported.
     without_pod: Vec<String>,
@@ -58,7 +58,7 @@ pub(super) struct Watch {
 
 impl Watch {
     /// Compares with the moment before.
-    pub(super) fn notice(&mut self, seen: Seen, now: Instant) -> Vec<Notice> {
+    pub(super) fn notice(&mut self, seen: ClusterView, now: Instant) -> Vec<Notice> {
         let mut notices = Vec::new();
         let name = &seen.name;
         if seen.leads && !self.last.leads {
@@ -103,7 +103,7 @@ impl Watch {
         notices
     }
 
-    fn stuck_drain(&mut self, seen: &Seen, now: Instant) -> Option<Notice> {
+    fn stuck_drain(&mut self, seen: &ClusterView, now: Instant) -> Option<Notice> {
         let (node, left) = seen.draining.as_ref().filter(|(_, left)| *left > 0)?;
         match &mut self.idle {
             Some((since, was_reported)) if self.last.draining == seen.draining => {
@@ -132,16 +132,16 @@ impl Watch {
 mod tests {
     use super::*;
 
-    type Change = (fn(&mut Seen), &'static str);
+    type Change = (fn(&mut ClusterView), &'static str);
 
-    fn reasons(watch: &mut Watch, seen: &Seen, now: Instant) -> Vec<&'static str> {
+    fn reasons(watch: &mut Watch, seen: &ClusterView, now: Instant) -> Vec<&'static str> {
         watch.notice(seen.clone(), now).into_iter().map(|notice| notice.reason).collect()
     }
 
     #[test]
     fn each_change_is_noticed_once() {
         let (mut watch, now) = (Watch::default(), Instant::now());
-        let mut seen = Seen { name: "n-0".into(), replicas: 3, ..Seen::default() };
+        let mut seen = ClusterView { name: "n-0".into(), replicas: 3, ..ClusterView::default() };
         assert_eq!(reasons(&mut watch, &seen, now), [""; 0]);
         let changes: [Change; 4] = [
             (|seen| seen.leads = true, "LeaderElected"),
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn a_drain_is_stuck_when_it_moves_nothing() {
         let (mut watch, start) = (Watch::default(), Instant::now());
-        let at = |left| Seen { draining: Some(("n-4".into(), left)), ..Seen::default() };
+        let at = |left| ClusterView { draining: Some(("n-4".into(), left)), ..ClusterView::default() };
         assert_eq!(reasons(&mut watch, &at(9), start), [""; 0]);
         assert_eq!(reasons(&mut watch, &at(8), start + DRAIN_STUCK_AFTER), [""; 0]);
         assert_eq!(reasons(&mut watch, &at(8), start + DRAIN_STUCK_AFTER * 2), ["DrainStuck"]);

@@ -58,7 +58,7 @@ const REMEMBERED_MAX: usize = 10_000;
 #[derive(Clone)]
 pub(crate) struct Kubernetes {
     client: Client,
-    answers: Arc<Cache<Question, (Answer, Instant)>>,
+    answers: Arc<Cache<Question, (CachedAnswer, Instant)>>,
     /// How many questions each account may cause.
     rates: Arc<Cache<ServiceAccount, Arc<DefaultDirectRateLimiter>>>,
     waiting: Arc<Semaphore>,
@@ -74,7 +74,7 @@ struct Question {
 }
 
 /// `None` if the API server did not answer.
-type Answer = Option<bool>;
+type CachedAnswer = Option<bool>;
 
 /// An account for pods.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -175,7 +175,7 @@ impl Kubernetes {
         repository: &RepositoryName,
     ) -> Option<bool> {
         let question = Question { account: account.clone(), verb: needed.to_string(), repository: repository.clone() };
-        let lifetime = |answer: Answer| if answer.is_some() { ANSWER_LIFETIME } else { FAILURE_LIFETIME };
+        let lifetime = |answer: CachedAnswer| if answer.is_some() { ANSWER_LIFETIME } else { FAILURE_LIFETIME };
         if let Some((answer, at)) = self.answers.get(&question)
             && at.elapsed() < lifetime(answer)
         {

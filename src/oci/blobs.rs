@@ -11,10 +11,10 @@ use uuid::Uuid;
 use super::content::{self, Content};
 use super::{DOCKER_CONTENT_DIGEST, Oci};
 use crate::documents::access::Permission;
+use crate::http::FLOTILLA_REVISION;
 use crate::http::error::HttpError;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{client, query};
-use crate::http::revision::FLOTILLA_REVISION;
 use crate::http::{checked, decimal};
 
 /// The most touches that may run in the background. Beyond that, a later `HEAD` of the same blob has to do it.

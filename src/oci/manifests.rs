@@ -5,7 +5,7 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
-use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, Refusal, RepositoryName, Tag};
+use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -14,10 +14,10 @@ use super::extract::Reference;
 use super::manifest_document::ManifestDocument;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
 use super::{condition, past};
+use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query_all;
-use crate::http::revision::FLOTILLA_REVISION;
 use crate::http::{checked, decimal};
 
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
@@ -26,7 +26,7 @@ const OCI_TAG: HeaderName = HeaderName::from_static("oci-tag");
 /// The most `tag` parameters of one PUT; the specification asks for ten.
 const TAG_PARAMETERS_MAX: usize = 50;
 
-/// How often a push is tried if nodes that had stored its bytes leave the cluster or collect them in the meantime.
+/// How often a tag is looked up while its manifests keep being deleted.
 const ATTEMPTS: usize = 3;
 
 /// The largest manifest, in bytes, that is hashed and parsed on the worker thread. Larger ones would delay other
@@ -215,7 +215,7 @@ pub(crate) async fn restore(oci: &Oci, repository: &RepositoryName, digest: &Dig
             continue;
         }
         let bytes = bytes(oci, &digest, &record).await?;
-        keep(oci, repository, None, digest, Some(record.media_type), bytes, Origin::History).await?;
+        store(oci, repository, None, digest, Some(record.media_type), bytes, Origin::History).await?;
         missing.pop();
     }
     Ok(())
@@ -237,7 +237,7 @@ pub(crate) enum Origin {
 ///
 /// # Errors
 /// Those of a push.
-pub(crate) async fn keep(
+pub(crate) async fn store(
     oci: &Oci,
     repository: &RepositoryName,
     tag: Option<(Tag, Condition)>,
@@ -299,7 +299,7 @@ async fn examine(
         return examine();
     }
     let memory = oci.memory_to_read(size).await?;
-    blocking(move || {
+    blocking_http(move || {
         let _memory = memory;
         examine()
     })
@@ -313,23 +313,17 @@ fn invalid(reason: impl std::fmt::Display) -> HttpError {
 /// Stores the bytes first, then proposes the manifest.
 async fn propose(
     oci: &Oci,
-    mut put: ManifestPut,
+    put: ManifestPut,
     bytes: &Bytes,
     command: fn(Box<ManifestPut>) -> Command,
 ) -> Result<Answer, HttpError> {
-    let mut attempts = ATTEMPTS;
-    loop {
-        put.body = match put.size <= INLINE_BODY_MAX {
-            true => Body::Inline(bytes.clone()),
-            false => oci.blobs.store(&put.repository, bytes.clone(), &put.digest).await?,
-        };
-        // Each attempt needs a new id, because the command differs: it names other holders.
-        let answer = oci.consensus.propose(Uuid::new_v4(), command(Box::new(put.clone()))).await?;
-        attempts -= 1;
-        let again = matches!(answer.result, Err(Refusal::HoldersGone | Refusal::PromiseExpired));
-        if !again || attempts == 0 {
-            return Ok(answer);
-        }
+    let with_body = |body| {
+        let command = command(Box::new(ManifestPut { body, ..put.clone() }));
+        async { Ok(oci.consensus.propose(Uuid::new_v4(), command).await?) }
+    };
+    match put.size <= INLINE_BODY_MAX {
+        true => with_body(Body::Inline(bytes.clone())).await,
+        false => oci.blobs.store(&put.repository, bytes.clone(), &put.digest).await?.commit(with_body).await,
     }
 }
 

@@ -21,12 +21,12 @@ use flotilla_raft::{Answer, Command, Consensus, Outcome, Refusal, RepositoryName
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
-use crate::blobs::{Blobs, ReadBlobError, StoreError};
+use crate::blobs::Blobs;
 use crate::config::Config;
-use crate::http::error::{HttpError, blocking};
+use crate::http::FLOTILLA_REVISION;
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::memory::{Budget, Share};
-use crate::http::revision::FLOTILLA_REVISION;
 use crate::http::route::Route;
 use crate::http::{DOCKER_CONTENT_DIGEST, decimal};
 use crate::upkeep::Pulls;
@@ -47,7 +47,7 @@ const LISTS_MAX: usize = 64 << 20;
 /// The memory for parsing a document, as a multiple of its size. A document of many small keys needs this much.
 const EXAMINE_MEMORY: usize = 12;
 
-/// What the handlers of all workers share.
+/// What the handlers of the Distribution API share.
 pub(crate) struct Oci {
     /// Proposes changes, and reads the applied state.
     pub(crate) consensus: Consensus,
@@ -157,7 +157,7 @@ impl Oci {
                 after = Some(last.clone());
             }
         };
-        match blocking(look).await? {
+        match blocking_http(look).await? {
             Some(refusal) => Err(HttpError::from(refusal).revision(self.consensus.applied_index())),
             None => Ok(()),
         }
@@ -185,24 +185,6 @@ impl Oci {
         };
         self.consensus.wait_applied_everywhere(revision).await;
         Ok(HttpResponse::Accepted().insert_header((FLOTILLA_REVISION, decimal(revision))).finish())
-    }
-}
-
-impl From<StoreError> for HttpError {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::NoQuorum => Self::unavailable("too few nodes could store a copy; nothing was pushed"),
-            StoreError::Storage(error) => error.into(),
-        }
-    }
-}
-
-impl From<ReadBlobError> for HttpError {
-    fn from(error: ReadBlobError) -> Self {
-        match error {
-            ReadBlobError::Unreachable => Self::unavailable("no node that holds the content can be reached"),
-            ReadBlobError::Storage(error) => error.into(),
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 
 use super::Oci;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query;
 
 /// The revision that a request asks for, after it has been applied here. The state at a revision never changes, so no
@@ -28,7 +28,7 @@ pub(crate) async fn revision(oci: &Oci, request: &HttpRequest) -> Result<Option<
 /// # Errors
 /// Those of [`revision`].
 pub(crate) async fn reach(oci: &Oci, revision: u64) -> Result<(), HttpError> {
-    come(oci, revision).await?;
+    wait_for(oci, revision).await?;
     still_kept(oci, revision)
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn reach(oci: &Oci, revision: u64) -> Result<(), HttpError> {
 ///
 /// # Errors
 /// 400 if it does not exist yet, 503 if that is not known.
-pub(crate) async fn come(oci: &Oci, revision: u64) -> Result<(), HttpError> {
+pub(crate) async fn wait_for(oci: &Oci, revision: u64) -> Result<(), HttpError> {
     if revision > oci.consensus.applied_index() {
         oci.consensus.read_barrier().await?;
     }
@@ -73,7 +73,7 @@ pub(crate) async fn tag_at(
     revision: u64,
 ) -> Result<Option<(u64, Digest)>, HttpError> {
     let (registry, repository, tag) = (oci.consensus.registry().clone(), repository.clone(), tag.clone());
-    let found = blocking(move || registry.tag_at(&repository, &tag, revision)).await?;
+    let found = blocking_http(move || registry.tag_at(&repository, &tag, revision)).await?;
     still_kept(oci, revision)?;
     Ok(found.and_then(|(began, version)| Some((began, version.digest?))))
 }

@@ -3,7 +3,7 @@
 use actix_web::http::header::HeaderValue;
 use flotilla_raft::RepositoryName;
 
-use super::content::ranges::{self, Wanted};
+use super::content::ranges::{self, RequestedRanges};
 use super::extract::Reference;
 use super::manifest_document::{DESCRIPTORS_MAX, ManifestDocument};
 use super::{condition, uploads};
@@ -33,7 +33,7 @@ pub(crate) fn path(text: &str) -> Option<RepositoryName> {
 }
 
 pub(crate) fn range(text: &str, size: u64) {
-    let Wanted::Parts(parts) = ranges::parse(text, size) else { return };
+    let RequestedRanges::Parts(parts) = ranges::parse(text, size) else { return };
     assert!(!parts.is_empty());
     assert!(parts.iter().all(|part| part.start < part.end && part.end <= size));
     assert!(parts.iter().map(|part| part.end - part.start).sum::<u64>() <= size);

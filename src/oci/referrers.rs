@@ -12,9 +12,9 @@ use serde::Serialize;
 use super::Oci;
 use super::extract::encoded;
 use super::manifest_document::OCI_INDEX;
-use crate::http::error::{HttpError, blocking};
+use crate::http::FLOTILLA_REVISION;
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{query, query_all};
-use crate::http::revision::FLOTILLA_REVISION;
 use crate::http::{checked, decimal};
 
 const OCI_FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters-applied");
@@ -46,7 +46,7 @@ pub(crate) async fn list(
     let revision = oci.consensus.applied_index();
     let (registry, name, wanted) = (oci.consensus.registry().clone(), repository.clone(), types.clone());
     let memory = oci.documents.wait(PAGE_MEMORY).await?;
-    let page = blocking(move || {
+    let page = blocking_http(move || {
         // The lookup continues if the client disconnects, and holds its memory until it ends.
         let _memory = memory;
         Page::read(&registry, &name, &subject, after, &wanted)

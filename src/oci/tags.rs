@@ -9,9 +9,9 @@ use serde_json::json;
 use super::Oci;
 use super::extract::encoded;
 use crate::documents::access::Permission;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::FLOTILLA_REVISION;
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{client, query};
-use crate::http::revision::FLOTILLA_REVISION;
 use crate::http::{checked, decimal};
 
 /// The most entries on one page.
@@ -93,7 +93,7 @@ impl Page {
         let registry = oci.consensus.registry().clone();
         let Self { limit, after } = self;
         // One entry more than requested shows whether there is a next page.
-        let found = blocking(move || look(&registry, after.as_deref(), limit + 1)).await?;
+        let found = blocking_http(move || look(&registry, after.as_deref(), limit + 1)).await?;
         let found = found.ok_or_else(|| freshness.missing(unknown().revision(revision)))?;
         let mut entries: Vec<&str> = found.iter().map(String::as_str).collect();
         let more = entries.len() > limit;

@@ -15,10 +15,9 @@ use uuid::Uuid;
 
 use super::DOCKER_CONTENT_DIGEST;
 use crate::blobs::BodyError;
+use crate::http::FLOTILLA_REVISION;
 use crate::http::error::{Code, HttpError};
-use crate::http::guard::FORWARDED_UPLOADS;
 use crate::http::request::{header, query, query_all};
-use crate::http::revision::FLOTILLA_REVISION;
 use crate::http::{checked, decimal};
 use crate::uploads::{OneRequest, Session, Turn, UploadError, Uploads, upload_id};
 use content_range::ChunkRange;
@@ -31,11 +30,6 @@ const DOCKER_UPLOAD_UUID: HeaderName = HeaderName::from_static("docker-upload-uu
 #[cfg(any(fuzzing, test))]
 pub(super) fn parse_content_range(text: &str) -> Option<(u64, u64)> {
     ChunkRange::parse(text).map(|range| (range.first(), range.length()))
-}
-
-/// Registers the route for requests that other nodes forward. The app's data must contain the [`Uploads`].
-pub(crate) fn configure_peer(services: &mut web::ServiceConfig) {
-    services.service(web::resource(format!("{FORWARDED_UPLOADS}{{repository:.+}}/{{upload}}")).to(forwarded));
 }
 
 /// `POST /v2/<name>/blobs/uploads/`: opens a session, or stores the whole blob at once with `?digest=`. The caller has
@@ -99,8 +93,8 @@ pub(crate) async fn session(
 }
 
 /// A request that another node forwarded. It is never forwarded again.
-async fn forwarded(
-    uploads: web::Data<Uploads>,
+pub(crate) async fn forwarded(
+    uploads: Uploads,
     request: HttpRequest,
     path: web::Path<(String, Uuid)>,
     payload: web::Payload,

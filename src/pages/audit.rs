@@ -5,11 +5,10 @@ use maud::html;
 
 use super::{Live, Page};
 use crate::api::audit::search_all;
-use crate::audit::AuditLog;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
-use crate::oci::Oci;
+use crate::node::Node;
 
 /// How many records a page has.
 const ROWS: usize = 200;
@@ -23,13 +22,9 @@ const ACTIONS: [(&str, &str); 4] =
     [("", "Everything"), ("read", "Reads"), ("write", "Changes"), ("refused", "Refusals")];
 
 /// `GET /ui/audit`
-pub(super) async fn show(
-    log: web::Data<Option<AuditLog>>,
-    oci: web::Data<Oci>,
-    request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
-    let found = search_all(&log, &oci, &request).await?;
+    let found = search_all(&node, &request).await?;
     let value = |name| query(&request, name).unwrap_or_default();
     let (action, since) = (value("action"), value("since"));
     // Each layer needs several of these requests, and the one for the manifest says the same. Open pages watch for changes.
@@ -52,7 +47,7 @@ pub(super) async fn show(
             } }
             button { "Show" }
         }
-        @if log.is_none() { p.notice { "There is no audit log, because clients need not log in (" code { "auth = off" } ")." } }
+        @if node.audit.is_none() { p.notice { "There is no audit log, because clients need not log in (" code { "auth = off" } ")." } }
         @for name in &found.unreachable { p.notice { (name) " did not answer, so its records are missing." } }
         @if records.is_empty() { p { "No requests found." } } @else {
             div.scroll.lines { table {

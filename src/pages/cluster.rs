@@ -8,14 +8,15 @@ use bytesize::ByteSize;
 use maud::{Markup, html};
 
 use super::{Live, Page};
-use crate::api::cluster::{shown, status};
-use crate::api::report::{NodeReport, Reporter};
+use crate::api::cluster::status;
+use crate::api::report::{self, NodeReport};
 use crate::api::status::{NodeStatus, Role, Verdict};
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::last_hour::MINUTES;
 use crate::http::request::client;
-use crate::oci::Oci;
+use crate::node::Node;
+use crate::node_id::node_id_text;
 use crate::timestamp::duration;
 
 /// The size of a chart and its bars, in units of its own. The stylesheet stretches it.
@@ -25,15 +26,11 @@ const BAR_WIDTH: usize = 4;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// `GET /ui/cluster`
-pub(super) async fn show(
-    oci: web::Data<Oci>,
-    reporter: web::Data<Reporter>,
-    request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
-    let status = status(&oci.consensus).await?;
+    let status = status(&node.consensus).await?;
     let reports: BTreeMap<_, _> =
-        reporter.all(&oci).await?.into_iter().map(|(id, report)| (shown(id), report)).collect();
+        report::all(&node).await?.into_iter().map(|(id, report)| (node_id_text(id), report)).collect();
     let is_unique = |name: &str| status.nodes.iter().filter(|node| node.name == name).count() == 1;
     let sum = |counts: fn(&NodeReport) -> &[u32]| {
         let mut sum = vec![0; MINUTES];

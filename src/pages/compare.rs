@@ -13,20 +13,20 @@ use super::image::{Image, platform, size_of, text, unknown};
 use super::{Live, Page, address, limited, short};
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::oci::extract::encoded;
 
 /// Two images of a repository, by their tags or digests.
 pub(super) async fn show(
-    oci: &Oci,
+    node: &Node,
     request: &HttpRequest,
     repository: RepositoryName,
     [one, other]: [&str; 2],
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
-    let freshness = oci.catch_up().await?;
+    let freshness = node.catch_up().await?;
     let read = async |reference: &str| {
-        let image = Image::read(oci, &repository, reference).await?;
+        let image = Image::read(node, &repository, reference).await?;
         image.ok_or_else(|| freshness.missing(unknown(reference)))
     };
     let images = [read(one).await?, read(other).await?];

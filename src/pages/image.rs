@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse};
 use bytesize::ByteSize;
 use flotilla_raft::{Registry, RepositoryName, Tag, TagVersion};
 use flotilla_storage::{Digest, StorageError};
@@ -16,9 +17,9 @@ use super::{Live, Page, address, ago, by, container, host, is_plain, limited, pu
 use crate::access::Client;
 use crate::admission::Admission;
 use crate::documents::access::Permission;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::client;
-use crate::oci::Oci;
+use crate::node::Node;
 
 /// The largest manifest or configuration that is shown, in bytes.
 const DOCUMENT_MAX: u64 = 1 << 20;
@@ -181,12 +182,12 @@ pub(super) struct Image {
 impl Image {
     /// Reads an image by a tag or a digest; `None` if the repository does not have it.
     pub(super) async fn read(
-        oci: &Oci,
+        node: &Node,
         repository: &RepositoryName,
         reference: &str,
     ) -> Result<Option<Self>, HttpError> {
-        let (registry, name, wanted) = (oci.consensus.registry().clone(), repository.clone(), reference.to_owned());
-        let found = blocking(move || {
+        let (registry, name, wanted) = (node.consensus.registry().clone(), repository.clone(), reference.to_owned());
+        let found = blocking_http(move || {
             let digest = match wanted.parse::<Tag>() {
                 Ok(tag) => registry.tag(&name, &tag)?.map(|record| record.digest),
                 Err(_) => wanted.parse().ok(),
@@ -195,8 +196,8 @@ impl Image {
             Ok::<_, StorageError>(registry.manifest(&name, &digest)?.map(|record| (digest, record.size)))
         });
         let Some((digest, size)) = found.await? else { return Ok(None) };
-        let manifest = document(oci, &digest, size).await;
-        let config = linked(oci, repository, &manifest["config"]).await?;
+        let manifest = document(node, &digest, size).await;
+        let config = linked(node, repository, &manifest["config"]).await?;
         Ok(Some(Self { digest, manifest, config }))
     }
 
@@ -222,25 +223,25 @@ impl Image {
 
 /// The JSON document that a descriptor names; null if the repository does not hold it. A manifest may name blobs of other
 /// repositories, which this user may not see.
-async fn linked(oci: &Oci, repository: &RepositoryName, descriptor: &Value) -> Result<Value, HttpError> {
+async fn linked(node: &Node, repository: &RepositoryName, descriptor: &Value) -> Result<Value, HttpError> {
     let Some(digest) = digest_of(descriptor) else { return Ok(Value::Null) };
-    let (registry, name) = (oci.consensus.registry().clone(), repository.clone());
-    Ok(match blocking(move || registry.link(&name, &digest)).await? {
-        Some(link) => document(oci, &digest, link.size).await,
+    let (registry, name) = (node.consensus.registry().clone(), repository.clone());
+    Ok(match blocking_http(move || registry.link(&name, &digest)).await? {
+        Some(link) => document(node, &digest, link.size).await,
         None => Value::Null,
     })
 }
 
 /// Reads a JSON document, wherever it is stored; null if that is impossible.
-async fn document(oci: &Oci, digest: &Digest, size: u64) -> Value {
+async fn document(node: &Node, digest: &Digest, size: u64) -> Value {
     if size > DOCUMENT_MAX {
         return Value::Null;
     }
-    let (registry, small) = (oci.consensus.registry().clone(), *digest);
-    if let Ok(Some(body)) = blocking(move || registry.body(&small)).await {
+    let (registry, small) = (node.consensus.registry().clone(), *digest);
+    if let Ok(Some(body)) = blocking_http(move || registry.body(&small)).await {
         return serde_json::from_slice(&body).unwrap_or_default();
     }
-    let Ok(pieces) = oci.blobs.read(digest, size, 0..size).await else { return Value::Null };
+    let Ok(pieces) = node.blobs.read(digest, size, 0..size).await else { return Value::Null };
     let body: Result<Vec<_>, _> = pieces.try_collect().await;
     body.ok().and_then(|pieces| serde_json::from_slice(&pieces.concat()).ok()).unwrap_or_default()
 }
@@ -293,16 +294,16 @@ pub(super) fn unknown(reference: &str) -> HttpError {
 
 /// An image, by a tag or a digest.
 pub(super) async fn show(
-    oci: &Oci,
-    admission: &web::Data<Admission>,
+    node: &Node,
+    admission: &Arc<Admission>,
     request: &HttpRequest,
     repository: RepositoryName,
     reference: &str,
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
-    let freshness = oci.catch_up().await?;
-    let Some(image) = Image::read(oci, &repository, reference).await? else {
-        let Some(content) = deleted(oci, request, &client, &repository, reference).await? else {
+    let freshness = node.catch_up().await?;
+    let Some(image) = Image::read(node, &repository, reference).await? else {
+        let Some(content) = deleted(node, request, &client, &repository, reference).await? else {
             return Err(freshness.missing(unknown(reference)));
         };
         let live = Live::Repository(&repository);
@@ -311,28 +312,28 @@ pub(super) async fn show(
     // docker builds an index even for a single platform, to add an attestation.
     let mut platforms = image.platforms();
     let only = match (platforms.next(), platforms.next()) {
-        (Some((child, _)), None) => Image::read(oci, &repository, text(child, "digest")).await?,
+        (Some((child, _)), None) => Image::read(node, &repository, text(child, "digest")).await?,
         _ => None,
     };
     drop(platforms);
-    let (registry, name, wanted) = (oci.consensus.registry().clone(), repository.clone(), reference.to_owned());
-    let (image, records) = blocking(move || {
+    let (registry, name, wanted) = (node.consensus.registry().clone(), repository.clone(), reference.to_owned());
+    let (image, records) = blocking_http(move || {
         let records = records(&registry, &name, &wanted, &image)?;
         Ok::<_, StorageError>((image, records))
     })
     .await?;
     let separator = if reference.contains(':') { "@" } else { ":" };
-    let full_name = format!("{}/{repository}{separator}{reference}", host(oci, request).await);
+    let full_name = format!("{}/{repository}{separator}{reference}", host(node, request).await);
     let verdict = match client.may(Permission::Audit, None) {
         true => Some(rules::verdict(admission, "default", &full_name).await?),
         false => None,
     };
     let shown = only.as_ref().unwrap_or(&image);
     let nodes = match client.may(Permission::Audit, None) {
-        true => Some(nodes(oci, &repository, shown).await?),
+        true => Some(nodes(node, &repository, shown).await?),
         false => None,
     };
-    let statements = statements(oci, &repository, shown).await?;
+    let statements = statements(node, &repository, shown).await?;
     let config = &shown.config;
     let annotations = [Some(&image), only.as_ref()].into_iter().flatten();
     let annotations = annotations.filter_map(|image| image.manifest["annotations"].as_object()).flatten();
@@ -352,7 +353,7 @@ pub(super) async fn show(
                 dt { "Size" } dd { (ByteSize(bytes)) @if records.summary.platforms.len() > 1 { ", all platforms" } }
             }
             @if let Some(platform) = platform(&json!({ "platform": config })) { dt { "Platform" } dd { (platform) } }
-            @if let Some(built_ms) = built_ms(config) { dt { "Built" } dd { (ago(oci.consensus.now_ms(), built_ms)) } }
+            @if let Some(built_ms) = built_ms(config) { dt { "Built" } dd { (ago(node.consensus.now_ms(), built_ms)) } }
             @if let Some(kind) = image.manifest["artifactType"].as_str() { dt { "Type" } dd { (limited(kind)) } }
             @if let Some(verdict) = verdict { dt { "Admission" } dd { (verdict) } }
         }
@@ -373,7 +374,7 @@ pub(super) async fn show(
                 li { a href=(address(&repository, digest)) { (kind) } }
             } }
         }
-        @if !records.history.is_empty() { (versions(&client, &repository, reference, &records.history, oci.consensus.now_ms(), &public_url(request))) }
+        @if !records.history.is_empty() { (versions(&client, &repository, reference, &records.history, node.consensus.now_ms(), &public_url(request))) }
         (json_text("Manifest", &image.manifest))
     };
     let title = format!("{repository}{separator}{reference}");
@@ -382,31 +383,31 @@ pub(super) async fn show(
 
 /// What is known about a deleted tag; `None` if there was none.
 async fn deleted(
-    oci: &Oci,
+    node: &Node,
     request: &HttpRequest,
     client: &Client,
     repository: &RepositoryName,
     reference: &str,
 ) -> Result<Option<Markup>, HttpError> {
     let Ok(tag) = reference.parse::<Tag>() else { return Ok(None) };
-    let (registry, name) = (oci.consensus.registry().clone(), repository.clone());
-    let history = blocking(move || registry.tag_history(&name, &tag, None, SHOWN_MAX)).await?;
+    let (registry, name) = (node.consensus.registry().clone(), repository.clone());
+    let history = blocking_http(move || registry.tag_history(&name, &tag, None, SHOWN_MAX)).await?;
     let url = public_url(request);
     Ok((!history.is_empty()).then(|| {
         html! {
             (heading(repository, ":", &html! { (reference) }))
             p.notice { "This tag was deleted." }
-            (versions(client, repository, reference, &history, oci.consensus.now_ms(), &url))
+            (versions(client, repository, reference, &history, node.consensus.now_ms(), &url))
         }
     }))
 }
 
 /// The statements that an attestation makes about an image, as far as they are small.
-async fn statements(oci: &Oci, repository: &RepositoryName, image: &Image) -> Result<Vec<Value>, HttpError> {
+async fn statements(node: &Node, repository: &RepositoryName, image: &Image) -> Result<Vec<Value>, HttpError> {
     let mut statements = Vec::new();
     let attested = list(&image.manifest["layers"]).iter().filter(|layer| text(layer, "mediaType") == ATTESTATION);
     for layer in attested.filter(|layer| size_of(layer) <= RAW_MAX as u64).take(STATEMENTS_MAX) {
-        statements.push(linked(oci, repository, layer).await?);
+        statements.push(linked(node, repository, layer).await?);
     }
     Ok(statements)
 }
@@ -469,19 +470,19 @@ fn attested(children: &[Value], attestation: &Value) -> String {
 }
 
 /// For each layer, the nodes that should store it.
-async fn nodes(oci: &Oci, repository: &RepositoryName, image: &Image) -> Result<Vec<String>, HttpError> {
+async fn nodes(node: &Node, repository: &RepositoryName, image: &Image) -> Result<Vec<String>, HttpError> {
     let layers: Vec<_> = list(&image.manifest["layers"]).iter().map(digest_of).collect();
-    let (registry, blobs, name) = (oci.consensus.registry().clone(), oci.blobs.clone(), repository.clone());
+    let (registry, blobs, name) = (node.consensus.registry().clone(), node.blobs.clone(), repository.clone());
     let nodes = move |layer: Option<Digest>| {
         let Some(digest) = layer else { return Ok("–".to_owned()) };
         Ok::<_, StorageError>(match registry.link(&name, &digest)? {
             None => "–".to_owned(),
             // Small blobs are part of the state.
             Some(_) if registry.body(&digest)?.is_some() => "all".to_owned(),
-            Some(_) => blobs.keepers(&digest).join(", "),
+            Some(_) => blobs.holder_names(&digest).join(", "),
         })
     };
-    blocking(move || layers.into_iter().map(nodes).collect::<Result<_, _>>()).await
+    blocking_http(move || layers.into_iter().map(nodes).collect::<Result<_, _>>()).await
 }
 
 /// The layers, each with the command that created it and, for operators, its nodes.

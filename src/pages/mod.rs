@@ -26,16 +26,15 @@ use maud::{DOCTYPE, Markup, html};
 use serde_json::Value;
 
 use crate::access::Client;
-use crate::admission::Admission;
 use crate::documents::access::Permission;
 use crate::documents::settings::Settings;
 use crate::documents::yaml;
-use crate::http::error::{HttpError, blocking};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::guard::{Guard, PAGE_CHALLENGE};
 use crate::http::request::{client, query};
 use crate::http::route::{Route, is_page};
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::timestamp::{duration, rfc3339};
 
 /// The `Content-Security-Policy` of all pages: only our own stylesheet and script may be used.
@@ -101,22 +100,17 @@ async fn log_in(request: HttpRequest) -> Result<HttpResponse, HttpError> {
 
 /// A repository, one of its images if the query has `image`, two of them if it also has `with`, or its deleted tags with
 /// `deleted`.
-async fn repository(
-    oci: web::Data<Oci>,
-    admission: web::Data<Admission>,
-    guard: web::Data<Guard>,
-    request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+async fn repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     // The guard has checked the permission for this name, so the path is not parsed again.
     let repository = request.extensions().get::<Route>().and_then(|route| route.repository().cloned());
     let repository = repository.ok_or_else(HttpError::no_such_endpoint)?;
     if query(&request, "deleted").is_some() {
-        return repositories::deleted(&oci, &request, repository).await;
+        return repositories::deleted(&node, &request, repository).await;
     }
     match (query(&request, "image"), query(&request, "with").filter(|other| !other.is_empty())) {
-        (Some(one), Some(other)) => compare::show(&oci, &request, repository, [one.trim(), other.trim()]).await,
-        (Some(reference), None) => image::show(&oci, &admission, &request, repository, &reference).await,
-        (None, _) => repositories::show(&oci, &guard, &request, repository).await,
+        (Some(one), Some(other)) => compare::show(&node, &request, repository, [one.trim(), other.trim()]).await,
+        (Some(reference), None) => image::show(&node, &node.admission, &request, repository, &reference).await,
+        (None, _) => repositories::show(&node, &node.guard, &request, repository).await,
     }
 }
 
@@ -325,9 +319,9 @@ fn is_plain(request: &HttpRequest) -> bool {
 }
 
 /// The name of this registry in images: the first of `registry_names`, or else the one that the client used.
-async fn host(oci: &Oci, request: &HttpRequest) -> String {
-    let registry = oci.consensus.registry().clone();
-    let named = blocking(move || {
+async fn host(node: &Node, request: &HttpRequest) -> String {
+    let registry = node.consensus.registry().clone();
+    let named = blocking_http(move || {
         let name = "settings".parse().map_err(|_| HttpError::internal())?;
         let settings = registry.document_at(&name, NOW)?.and_then(|(_, version)| yaml::<Settings>(&version.text?).ok());
         Ok::<_, HttpError>(settings.and_then(|settings| settings.registry_names.into_iter().next()))

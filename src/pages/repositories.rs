@@ -17,10 +17,10 @@ use crate::api::cluster;
 use crate::api::repositories::{SizedRepository, Sort, first_by};
 use crate::api::status::Verdict;
 use crate::documents::access::Permission;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::oci::extract::encoded;
 
 /// How many rows a page has.
@@ -45,23 +45,23 @@ const COLUMNS: [(Sort, &str, &str); 4] = [
 const SKIPPED_MAX: usize = 100_000;
 
 /// `GET /`
-pub(super) async fn list(oci: web::Data<Oci>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
     let search = query(&request, "search").unwrap_or_default().trim().to_lowercase();
     let sort = Sort::of(&request).unwrap_or(Sort::Name);
     let sorted = COLUMNS.iter().find(|(column, ..)| *column == sort).map_or("name", |(_, name, _)| name);
     let skipped = skipped(&request);
-    let (freshness, host) = (oci.catch_up().await?, host(&oci, &request).await);
-    let (consensus, reader, wanted) = (oci.consensus.clone(), client.clone(), search.clone());
-    let (mut found, total) = blocking(move || {
+    let (freshness, host) = (node.catch_up().await?, host(&node, &request).await);
+    let (consensus, reader, wanted) = (node.consensus.clone(), client.clone(), search.clone());
+    let (mut found, total) = blocking_http(move || {
         let is_wanted = |name: &RepositoryName| is_found(name, &wanted) && reader.may(Permission::Pull, Some(name));
         first_by(consensus.registry(), consensus.now_ms(), None, skipped + ROWS, is_wanted, sort)
     })
     .await?;
     found.drain(..skipped.min(found.len()));
-    let (searched, now_ms) = (encoded(&search), oci.consensus.now_ms());
+    let (searched, now_ms) = (encoded(&search), node.consensus.now_ms());
     let status = match client.may(Permission::Audit, None) {
-        true => Some(cluster::status(&oci.consensus).await?),
+        true => Some(cluster::status(&node.consensus).await?),
         false => None,
     };
     let trouble = status.filter(|status| status.verdict != Verdict::Healthy);
@@ -193,7 +193,7 @@ fn rows(
 
 /// The tags of a repository.
 pub(super) async fn show(
-    oci: &Oci,
+    node: &Node,
     guard: &Guard,
     request: &HttpRequest,
     repository: RepositoryName,
@@ -201,18 +201,18 @@ pub(super) async fn show(
     let client = client(request)?;
     let search = query(request, "search").unwrap_or_default().trim().to_owned();
     let skipped = skipped(request);
-    let freshness = oci.catch_up().await?;
-    let (registry, name, wanted) = (oci.consensus.registry().clone(), repository.clone(), search.clone());
-    let read = blocking(move || {
+    let freshness = node.catch_up().await?;
+    let (registry, name, wanted) = (node.consensus.registry().clone(), repository.clone(), search.clone());
+    let read = blocking_http(move || {
         Ok::<_, StorageError>((registry.repository_exists(&name)?, rows(&registry, &name, &wanted, skipped)?))
     });
     let (exists, (rows, total)) = read.await?;
     if !exists {
         return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
     }
-    let (now_ms, host) = (oci.consensus.now_ms(), host(oci, request).await);
+    let (now_ms, host) = (node.consensus.now_ms(), host(node, request).await);
     let other_pages = format!("/ui/repositories/{repository}?search={}&skip=", encoded(&search));
-    let rules = rules::of_repository(oci, guard, &client, repository.clone()).await?;
+    let rules = rules::of_repository(node, guard, &client, repository.clone()).await?;
     let content = html! {
         p.path { a href="/" { "Repositories" } }
         h1 { (repository) }
@@ -257,22 +257,22 @@ pub(super) async fn show(
 
 /// The tags of a repository that were deleted and can be restored, in alphabetical order.
 pub(super) async fn deleted(
-    oci: &Oci,
+    node: &Node,
     request: &HttpRequest,
     repository: RepositoryName,
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
-    let freshness = oci.catch_up().await?;
+    let freshness = node.catch_up().await?;
     let first = query(request, "deleted").and_then(|tag| tag.parse::<Tag>().ok());
-    let (registry, name) = (oci.consensus.registry().clone(), repository.clone());
-    let read = blocking(move || {
+    let (registry, name) = (node.consensus.registry().clone(), repository.clone());
+    let read = blocking_http(move || {
         Ok::<_, StorageError>((registry.repository_exists(&name)?, deleted_tags(&registry, &name, first)?))
     });
     let (exists, Deleted { tags, next }) = read.await?;
     if !exists && tags.is_empty() {
         return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
     }
-    let now_ms = oci.consensus.now_ms();
+    let now_ms = node.consensus.now_ms();
     let content = html! {
         p.path { a href="/" { "Repositories" } " / " a href={ "/ui/repositories/" (repository) } { (repository) } }
         h1 { "Deleted tags" }

@@ -1,5 +1,6 @@
 //! The page about policies, access and retention: the documents, and what they mean for an image or a client.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
@@ -14,14 +15,14 @@ use crate::admission::Admission;
 use crate::admission::explain::{Explanation, explained};
 use crate::admission::metrics::Denial;
 use crate::api::access::{ExplainedAccess, explain};
-use crate::api::report::Reporter;
+use crate::api::report;
 use crate::documents::access::{AccessRules, Permission};
 use crate::documents::account::is_account;
 use crate::documents::retention::RetentionRules;
-use crate::http::error::{Code, HttpError, blocking};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
-use crate::oci::Oci;
+use crate::node::Node;
 use crate::timestamp::duration;
 
 /// How many denials are shown.
@@ -32,17 +33,11 @@ const VERSIONS: usize = 20;
 const VERSIONS_BYTES: usize = 64 << 10;
 
 /// `GET /ui/rules`; with `document`, the versions of that document.
-pub(super) async fn show(
-    oci: web::Data<Oci>,
-    admission: web::Data<Admission>,
-    guard: web::Data<Guard>,
-    reporter: web::Data<Reporter>,
-    request: HttpRequest,
-) -> Result<HttpResponse, HttpError> {
+pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
-    let freshness = oci.catch_up().await?;
+    let freshness = node.catch_up().await?;
     if let Some(name) = query(&request, "document") {
-        let content = history(&oci, &name).await?;
+        let content = history(&node, &name).await?;
         return Ok(Page { title: &name, client: &client, freshness, live: Live::No }.show(&content));
     }
     let asked = |name| query(&request, name).filter(|text| !text.is_empty()).map(|text| text.into_owned());
@@ -51,17 +46,17 @@ pub(super) async fn show(
     let may = asked("may").unwrap_or_else(|| "pull".to_owned());
     let image_explained = match &image {
         Some(image) => {
-            let explanation = explained(&admission, namespace.clone(), image.trim().to_owned()).await?;
-            Some((explanation, host(&oci, &request).await))
+            let explanation = explained(&node.admission, namespace.clone(), image.trim().to_owned()).await?;
+            Some((explanation, host(&node, &request).await))
         }
         None => None,
     };
-    let access_explained = if who.is_some() { Some(explain(&guard, &request).await) } else { None };
+    let access_explained = if who.is_some() { Some(explain(&node.guard, &request).await) } else { None };
     let is_partial = repository.is_none() && matches!(&*may, "pull" | "push" | "manage");
-    let mut denials: Vec<_> = reporter.all(&oci).await?.into_values().flat_map(|report| report.denials).collect();
+    let mut denials: Vec<_> = report::all(&node).await?.into_values().flat_map(|report| report.denials).collect();
     denials.sort_by(|one, other| other.time.cmp(&one.time));
-    let (registry, now_ms) = (oci.consensus.registry().clone(), oci.consensus.now_ms());
-    let documents = blocking(move || {
+    let (registry, now_ms) = (node.consensus.registry().clone(), node.consensus.now_ms());
+    let documents = blocking_http(move || {
         let names = registry.document_names()?.into_iter();
         let in_force = names.map(|name| Ok(registry.document_at(&name, NOW)?.map(|found| (name, found))));
         in_force.filter_map(Result::transpose).collect::<Result<Vec<_>, StorageError>>()
@@ -138,7 +133,7 @@ fn document(name: &DocumentName, revision: u64, version: &DocumentVersion, now_m
 }
 
 /// The newest versions of a document.
-async fn history(oci: &Oci, name: &str) -> Result<Markup, HttpError> {
+async fn history(node: &Node, name: &str) -> Result<Markup, HttpError> {
     let unknown = || HttpError::not_found(Code::NameUnknown, format!("there is no document {name}"));
     let name: DocumentName = name.parse().map_err(|_| unknown())?;
     if is_account(&name) {
@@ -148,8 +143,8 @@ async fn history(oci: &Oci, name: &str) -> Result<Markup, HttpError> {
             "accounts are not shown here, because they contain hashes of passwords",
         ));
     }
-    let (registry, read) = (oci.consensus.registry().clone(), name.clone());
-    let versions = blocking(move || {
+    let (registry, read) = (node.consensus.registry().clone(), name.clone());
+    let versions = blocking_http(move || {
         let (mut versions, mut before, mut bytes) = (Vec::new(), None, 0);
         while versions.len() < VERSIONS
             && bytes < VERSIONS_BYTES
@@ -161,7 +156,7 @@ async fn history(oci: &Oci, name: &str) -> Result<Markup, HttpError> {
         }
         Ok::<_, StorageError>(versions)
     });
-    let (versions, now_ms) = (versions.await?, oci.consensus.now_ms());
+    let (versions, now_ms) = (versions.await?, node.consensus.now_ms());
     if versions.is_empty() {
         return Err(unknown());
     }
@@ -185,11 +180,7 @@ async fn history(oci: &Oci, name: &str) -> Result<Markup, HttpError> {
 }
 
 /// Whether an image may run, in a few words.
-pub(super) async fn verdict(
-    admission: &web::Data<Admission>,
-    namespace: &str,
-    image: &str,
-) -> Result<Markup, HttpError> {
+pub(super) async fn verdict(admission: &Arc<Admission>, namespace: &str, image: &str) -> Result<Markup, HttpError> {
     let explanation = explained(admission, namespace.to_owned(), image.to_owned()).await?;
     let asked = [("image", image), ("namespace", namespace)];
     let address = form_urlencoded::Serializer::new(String::new()).extend_pairs(asked).finish();
@@ -237,7 +228,7 @@ fn reasons(explanation: &Explanation, host: &str) -> Markup {
 
 /// Who may use a repository, and what deletes its tags. Only those who may see the access rules learn about others.
 pub(super) async fn of_repository(
-    oci: &Oci,
+    node: &Node,
     guard: &Guard,
     client: &Client,
     repository: RepositoryName,
@@ -246,9 +237,9 @@ pub(super) async fn of_repository(
     let own = [Permission::Admin, Permission::Manage, Permission::Push, Permission::Pull];
     let own = own.into_iter().find(|permission| client.may(*permission, Some(&repository)));
     let own = own.map_or_else(String::new, |permission| permission.to_string());
-    let untagged_ms = oci.consensus.rules().untagged_after_ms(&repository);
-    let registry = oci.consensus.registry().clone();
-    let (clients, reason) = blocking(move || {
+    let untagged_ms = node.consensus.rules().untagged_after_ms(&repository);
+    let registry = node.consensus.registry().clone();
+    let (clients, reason) = blocking_http(move || {
         let text = |kind: &str| {
             let name = kind.parse::<DocumentName>().map_err(|error| StorageError::corrupt(error.to_string()))?;
             Ok::<_, StorageError>(registry.document_at(&name, NOW)?.and_then(|(_, version)| version.text))

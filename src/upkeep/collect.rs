@@ -4,16 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{AppliedBlob, Collected, Command, Outcome, ProposeError, RepositoryName};
+use flotilla_raft::{AppliedBlob, Collected, Command, Outcome, ProposeError, RepositoryName, Task};
 use flotilla_storage::{Digest, StorageError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, MissedTickBehavior};
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::Upkeep;
 use super::retention::NOTICE;
-use crate::blobs::blocking;
+use crate::blocking::blocking;
 
 /// How often the leader checks whether something is due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -162,7 +161,7 @@ impl Upkeep {
     ///
     /// # Errors
     /// There is no quorum, or this node's disk failed.
-    pub(super) async fn collect_orphans(&self) -> Result<u64, CollectError> {
+    pub(crate) async fn collect_orphans(&self) -> Result<u64, CollectError> {
         let _turn = self.own.walking.lock().await;
         let upkeep = self.clone();
         let orphans = blocking(move || upkeep.orphans()).await??;
@@ -195,15 +194,14 @@ impl Upkeep {
         failed.map_or(Ok(orphans), Err)
     }
 
-    /// Proposes what is due, again and again, until told to stop.
-    pub(super) async fn collect_by_itself(self, stop: CancellationToken) {
+    /// Proposes what is due, again and again.
+    pub(super) async fn collect_by_itself(self, task: Task) {
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut applied = self.blobs.consensus().applied_blobs();
         let mut next_walk = Instant::now();
         loop {
             tokio::select! {
-                () = stop.cancelled() => return,
                 _ = ticks.tick() => {}
                 event = applied.recv() => {
                     match event {
@@ -243,9 +241,7 @@ impl Upkeep {
                 }
                 Ok::<_, CollectError>(())
             };
-            if let Err(error) = result.await {
-                tracing::warn!(%error, "garbage collection failed; retrying");
-            }
+            task.report(result.await);
         }
     }
 
@@ -269,39 +265,35 @@ impl Upkeep {
         blocking(move || consensus.registry().garbage_due(&consensus.rules(), consensus.now_ms())).await?
     }
 
-    /// Removes collected files, until told to stop.
-    pub(super) async fn remove_collected(self, stop: CancellationToken) {
+    /// Removes collected files.
+    pub(super) async fn remove_collected(self, task: Task) {
         let mut applied = self.blobs.consensus().applied_blobs();
         loop {
-            let doomed = self.blobs.consensus().promises().doomed(REMOVED_AT_ONCE);
-            if !doomed.is_empty() {
+            let digests = self.blobs.consensus().promises().to_delete(REMOVED_AT_ONCE);
+            if !digests.is_empty() {
                 let upkeep = self.clone();
-                if blocking(move || upkeep.remove(doomed)).await.is_err() {
-                    return;
-                }
+                task.report(blocking(move || upkeep.remove(digests)).await.flatten());
                 continue;
             }
-            tokio::select! {
-                () = stop.cancelled() => return,
-                event = applied.recv() => match event {
-                    Err(RecvError::Closed) => return,
-                    Ok(_) | Err(RecvError::Lagged(_)) => {}
-                },
+            if matches!(applied.recv().await, Err(RecvError::Closed)) {
+                return;
             }
         }
     }
 
-    fn remove(&self, doomed: Vec<Digest>) {
-        for digest in doomed {
+    fn remove(&self, digests: Vec<Digest>) -> Result<(), StorageError> {
+        let mut result = Ok(());
+        for digest in digests {
             // Only the name is removed under the lock of the promises. The bytes take longer, and are removed when
             // `taken` is dropped.
             let taken = self.blobs.consensus().promises().remove(&digest, || self.blobs.disk().take_out(&digest));
             match taken {
                 Some(Ok(_taken)) => self.blobs.tally().forget(&digest),
                 // The next comparison of all files finds it.
-                Some(Err(error)) => tracing::error!(%digest, %error, "cannot remove a collected file"),
+                Some(Err(error)) => result = Err(error),
                 None => {}
             }
         }
+        result
     }
 }

@@ -4,7 +4,7 @@ use flotilla_raft::{Answer, Command, Outcome, ProposeError, Refusal, RepositoryN
 use uuid::Uuid;
 
 use super::{CollectError, Upkeep};
-use crate::blobs::blocking;
+use crate::blocking::blocking;
 
 impl Upkeep {
     /// Deletes a repository with everything in it.

@@ -6,7 +6,7 @@ use flotilla_raft::{Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
 use super::{CollectError, Upkeep};
-use crate::blobs::blocking;
+use crate::blocking::blocking;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 

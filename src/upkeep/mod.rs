@@ -9,12 +9,11 @@ mod pulls;
 mod repair;
 mod retention;
 mod scrub;
-mod serve;
 mod surplus;
 
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
+use flotilla_raft::Tasks;
 
 use crate::blobs::Blobs;
 use crate::kubernetes::Installation;
@@ -23,8 +22,7 @@ use scrub::Scrub;
 
 pub(crate) use collect::CollectError;
 pub(crate) use pulls::Pulls;
-pub(crate) use scrub::{NodeScrub, Reading, take_back};
-pub(crate) use serve::configure_peer;
+pub(crate) use scrub::{NodeScrub, Verification, take_back};
 
 /// The upkeep of this node's blobs. Cheap to clone.
 #[derive(Clone)]
@@ -58,15 +56,22 @@ impl Upkeep {
         Self { blobs, own: Arc::new(own) }
     }
 
-    /// Starts the background tasks, which run until `stop`.
-    pub(crate) fn start(&self, stop: &CancellationToken) {
-        tokio::spawn(repair::Repair::new(self.clone()).run(stop.clone()));
-        tokio::spawn(self.own.pulls.clone().report_by_itself(self.blobs.consensus().clone(), stop.clone()));
-        tokio::spawn(self.clone().collect_by_itself(stop.clone()));
-        tokio::spawn(self.clone().remove_collected(stop.clone()));
-        tokio::spawn(self.clone().remove_surplus(stop.clone()));
-        tokio::spawn(self.clone().scrub_by_itself(stop.clone()));
-        tokio::spawn(self.clone().verify_suspected(stop.clone()));
+    /// Starts the background tasks.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        tasks.spawn("repair", |task| repair::Repair::new(self.clone()).run(task));
+        tasks.every("pull times", pulls::REPORT_EVERY, self, |this| async move {
+            this.pulls().propose(this.blobs.consensus()).await
+        });
+        tasks.spawn("garbage collection", |task| self.clone().collect_by_itself(task));
+        tasks.spawn("file deletion", |task| self.clone().remove_collected(task));
+        tasks.every("surplus copies", surplus::LOOK_EVERY, self, Self::remove_surplus);
+        tasks.spawn("scrub", |task| self.clone().scrub_by_itself(task));
+        tasks.spawn("suspected files", |task| self.clone().verify_suspected(task));
+    }
+
+    /// Saves what the stopped tasks only had in memory.
+    pub(crate) async fn finish(self) {
+        futures::join!(self.save_scrub(), self.pulls().report(self.blobs.consensus()));
     }
 
     /// The manifests that clients of this node pull.

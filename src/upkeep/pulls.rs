@@ -7,13 +7,12 @@ use std::time::Duration;
 use flotilla_raft::{Command, Consensus, Pulled, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::blobs::blocking;
+use crate::blocking::blocking;
 
 /// How often pulls are reported.
-const REPORT_EVERY: Duration = Duration::from_secs(60);
+pub(super) const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// Pulls are only reported again after this time, so that frequent ones do not fill the log. Rules count in days.
 const ACCURACY: Duration = Duration::from_secs(60 * 60);
@@ -29,18 +28,6 @@ const ONE_ENTRY: usize = 200;
 pub(crate) struct Pulls(Arc<Mutex<HashSet<(RepositoryName, Digest)>>>);
 
 impl Pulls {
-    /// Reports pulls until `stop`, and then once more.
-    pub(super) async fn report_by_itself(self, consensus: Consensus, stop: CancellationToken) {
-        loop {
-            let is_stopping = stop.is_cancelled();
-            self.report(&consensus).await;
-            if is_stopping {
-                return;
-            }
-            let _ = tokio::time::timeout(REPORT_EVERY, stop.cancelled()).await;
-        }
-    }
-
     /// A client pulled a manifest, or asked whether it has the newest one.
     pub(crate) fn note(&self, repository: &RepositoryName, digest: &Digest) {
         let mut noted = self.0.lock();
@@ -50,13 +37,14 @@ impl Pulls {
     }
 
     /// Reports the pulls until now.
-    pub(super) async fn report(&self, consensus: &Consensus) {
+    pub(crate) async fn report(&self, consensus: &Consensus) {
         if let Err(error) = self.propose(consensus).await {
             tracing::warn!(%error, "cannot record which images were pulled; retrying");
         }
     }
 
-    async fn propose(&self, consensus: &Consensus) -> anyhow::Result<()> {
+    /// Like [`Pulls::report`], but returns the error.
+    pub(super) async fn propose(&self, consensus: &Consensus) -> anyhow::Result<()> {
         // Nodes with an earlier release could not read the entry.
         if !consensus.reaches_level(2).await {
             return Ok(());

@@ -6,16 +6,17 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
-use flotilla_raft::AppliedBlob;
+use flotilla_raft::{AppliedBlob, Task};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::StreamExt;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::Upkeep;
-use crate::blobs::{Compared, Found, STALL_TIMEOUT, Seen, Writer, blocking, placement};
+use crate::blobs::{BlobError, Compared, Presence, ScannedBlobs, StagingWriter, placement};
+use crate::blocking::blocking;
+use crate::peer_client::STALL_TIMEOUT;
 
 /// How long after the commit of its name to look for a blob. Until then, it is usually still being sent.
 const GRACE: Duration = Duration::from_millis(300);
@@ -45,7 +46,7 @@ pub(super) struct Repair {
     upkeep: Upkeep,
     fresh: VecDeque<Fresh>,
     failed: HashMap<Digest, Pause>,
-    fetches: JoinSet<(Digest, Result<(), FetchError>)>,
+    fetches: JoinSet<(Digest, Result<bool, BlobError>)>,
     fetching: Vec<Digest>,
     /// The revisions that the current or last scan uses.
     compared: Compared,
@@ -61,7 +62,7 @@ pub(super) struct Repair {
 struct Scan {
     started: Instant,
     after: Option<Digest>,
-    seen: Seen,
+    seen: ScannedBlobs,
 }
 
 /// A blob whose name was committed.
@@ -76,18 +77,6 @@ struct Fresh {
 struct Pause {
     until: Instant,
     length: Duration,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum FetchError {
-    #[error("no node could provide it")]
-    Nowhere,
-    #[error("it is no longer needed")]
-    Collected,
-    #[error("it is already being fetched, or too many others are")]
-    Busy,
-    #[error(transparent)]
-    Storage(#[from] StorageError),
 }
 
 impl Repair {
@@ -107,16 +96,16 @@ impl Repair {
     }
 
     /// Runs until told to stop.
-    pub(super) async fn run(mut self, stop: CancellationToken) {
+    pub(super) async fn run(mut self, task: Task) {
         let mut applied = self.upkeep.blobs.consensus().applied_blobs();
         loop {
-            if let Err(error) = self.step().await {
-                tracing::error!(%error, "cannot compare this node's blobs with those that it should have; retrying");
+            let stepped = self.step().await;
+            if stepped.is_err() {
                 (self.scan, self.next_scan) = (None, Instant::now() + FIRST_PAUSE);
             }
+            task.report(stepped);
             let wake = self.wake_at();
             tokio::select! {
-                () = stop.cancelled() => return,
                 () = sleep_until(wake) => {}
                 Some(fetched) = self.fetches.join_next() => self.fetched(fetched.ok()),
                 event = applied.recv() => {
@@ -200,7 +189,7 @@ impl Repair {
             return Ok(());
         }
         let found = self.compare(due.iter().map(|fresh| (fresh.digest, fresh.size)).collect()).await?;
-        let missing = found.into_iter().filter(|(_, found)| *found == Found::Missing);
+        let missing = found.into_iter().filter(|(_, found)| *found == Presence::Missing);
         let missing: HashSet<Digest> = missing.map(|(digest, _)| digest).collect();
         for fresh in due {
             let arriving = self.upkeep.blobs.copies().is_arriving(fresh.size, ARRIVING);
@@ -212,7 +201,7 @@ impl Repair {
     }
 
     /// Looks for blobs on the disk, and counts them.
-    async fn compare(&self, blobs: Vec<(Digest, u64)>) -> Result<Vec<(Digest, Found)>, StorageError> {
+    async fn compare(&self, blobs: Vec<(Digest, u64)>) -> Result<Vec<(Digest, Presence)>, StorageError> {
         let upkeep = self.upkeep.clone();
         blocking(move || {
             let compared = blobs.into_iter().map(|(digest, size)| {
@@ -232,7 +221,7 @@ impl Repair {
         let (consensus, default) = (self.upkeep.blobs.consensus().clone(), self.upkeep.blobs.config().replicas);
         let replicas = blocking(move || consensus.registry().replicas(&consensus.rules(), default)).await??;
         *self.upkeep.blobs.replicas().write() = replicas;
-        self.scan = Some(Scan { started, after: None, seen: Seen::default() });
+        self.scan = Some(Scan { started, after: None, seen: ScannedBlobs::default() });
         Ok(())
     }
 
@@ -280,7 +269,7 @@ impl Repair {
         }
     }
 
-    fn fetched(&mut self, fetched: Option<(Digest, Result<(), FetchError>)>) {
+    fn fetched(&mut self, fetched: Option<(Digest, Result<bool, BlobError>)>) {
         let Some((digest, result)) = fetched else {
             // A fetch panicked. We do not know which one, but all others still report when they are done.
             self.fetching.clear();
@@ -288,15 +277,15 @@ impl Repair {
         };
         self.fetching.retain(|other| *other != digest);
         match result {
-            Ok(()) => {
+            Ok(true) => {
                 self.failed.remove(&digest);
                 tracing::info!(%digest, "fetched a missing blob");
             }
-            Err(error) => {
+            Ok(false) | Err(_) => {
                 let before = self.failed.get(&digest).map(|pause| pause.length);
                 let length = before.map_or(FIRST_PAUSE, |length| (length * 2).min(LAST_PAUSE));
                 self.failed.insert(digest, Pause { until: Instant::now() + length, length });
-                let is_nowhere = matches!(error, FetchError::Nowhere);
+                let is_nowhere = matches!(result, Err(BlobError::Unreachable));
                 // Not after the first failure, because a push may still be sending it.
                 if is_nowhere && before.is_some() {
                     self.upkeep.blobs.tally().nowhere(&digest);
@@ -312,7 +301,7 @@ impl Repair {
                         "no reachable node has this blob; bring back the nodes that are down, or push it again"
                     );
                 }
-                tracing::debug!(%digest, %error, "cannot fetch a missing blob yet");
+                tracing::debug!(%digest, ?result, "cannot fetch a missing blob yet");
             }
         }
     }
@@ -327,7 +316,7 @@ fn as_recv_error(error: TryRecvError) -> RecvError {
 
 impl Upkeep {
     /// Whether this node has a blob of this size, and whether it should have it. Reads the disk.
-    pub(super) fn look_for(&self, digest: &Digest, size: u64) -> Result<Found, StorageError> {
+    pub(super) fn look_for(&self, digest: &Digest, size: u64) -> Result<Presence, StorageError> {
         let (own, members) = (self.blobs.node_id(), self.blobs.consensus().members());
         let placed = placement::placed(digest, &members, self.blobs.copies_of(digest));
         // Other nodes may have a copy, which can replace a file that cannot be accessed.
@@ -342,24 +331,25 @@ impl Upkeep {
             self.blobs.suspect(*digest);
         }
         Ok(match placed.contains(&own) {
-            true if is_good => Found::Held,
-            true => Found::Missing,
+            true if is_good => Presence::Held,
+            true => Presence::Missing,
             // A file that cannot be read now may still be the last copy.
-            false if is_here => Found::Surplus,
-            false => Found::Elsewhere,
+            false if is_here => Presence::Surplus,
+            false => Presence::Elsewhere,
         })
     }
 
-    /// Fetches a blob from any node that has it, and hashes it while it arrives.
-    async fn fetch(&self, digest: Digest, size: u64) -> Result<(), FetchError> {
-        let _claim = self.blobs.claims().claim(digest).ok_or(FetchError::Busy)?;
+    /// Fetches a blob from any node that has it, and hashes it while it arrives. Returns false if it is no longer
+    /// needed, is already being fetched, or too many others are.
+    async fn fetch(&self, digest: Digest, size: u64) -> Result<bool, BlobError> {
+        let Some(_claim) = self.blobs.claims().claim(digest) else { return Ok(false) };
         // A push was faster.
         if !self.blobs.tally().is_missing(&digest) {
-            return Ok(());
+            return Ok(true);
         }
         for peer in self.blobs.holders_to_ask(&digest) {
             let disk = self.blobs.disk().clone();
-            let mut writer = Writer::new(blocking(move || disk.stage()).await??);
+            let mut writer = StagingWriter::new(blocking(move || disk.stage()).await??);
             let Ok(response) = self.blobs.peers().get(&peer, &digest, 0..size, false).await else { continue };
             let mut chunks = response.bytes_stream();
             while let Ok(Some(Ok(chunk))) = timeout(STALL_TIMEOUT, chunks.next()).await {
@@ -374,8 +364,8 @@ impl Upkeep {
             }
             match writer.seal(digest).await {
                 Ok(_) => {
-                    self.blobs.tally().came(&digest);
-                    return Ok(());
+                    self.blobs.tally().stored(&digest);
+                    return Ok(true);
                 }
                 Err(SealError::Storage(error)) => return Err(error.into()),
                 Err(SealError::DigestMismatch { actual }) => {
@@ -390,8 +380,8 @@ impl Upkeep {
         let registry = self.blobs.consensus().registry().clone();
         if blocking(move || registry.file_blob(&digest)).await??.is_none() {
             self.blobs.tally().forget_missing(&digest);
-            return Err(FetchError::Collected);
+            return Ok(false);
         }
-        Err(FetchError::Nowhere)
+        Err(BlobError::Unreachable)
     }
 }

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::in_use::InUse;
 use super::{CollectError, Upkeep};
-use crate::blobs::blocking;
+use crate::blocking::blocking;
 use crate::documents::retention::{Kept, RetentionRules};
 
 /// Changed rules delete nothing by themselves before this time has passed, so that a mistake can be noticed.

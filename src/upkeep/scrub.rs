@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use flotilla_raft::Task;
 use flotilla_storage::{Algorithm, BlobFile, BlobStore, Digest, Hasher, StorageError, Summing, durable_file};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -14,12 +15,12 @@ use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, Semaphore};
-use tokio_util::sync::CancellationToken;
 use utoipa::ToSchema;
 
 use super::Upkeep;
 use super::byte_rate::Rate;
-use crate::blobs::{Claim, blocking};
+use crate::blobs::Claim;
+use crate::blocking::blocking;
 use crate::timestamp::rfc3339;
 
 /// Stores the position, so that the scrub continues there after a restart.
@@ -180,7 +181,7 @@ impl Scrub {
 
 impl Upkeep {
     /// The progress of this node's scrub.
-    pub(super) fn scrub_status(&self) -> ScrubStatus {
+    pub(crate) fn scrub_status(&self) -> ScrubStatus {
         let pass = self.scrub().pass.lock().clone();
         ScrubStatus {
             began: (pass.began_ms > 0).then(|| rfc3339(pass.began_ms)),
@@ -213,33 +214,33 @@ impl Upkeep {
         scrubs
     }
 
-    /// Verifies all files once in each configured period, until told to stop.
-    pub(super) async fn scrub_by_itself(self, stop: CancellationToken) {
+    /// Verifies all files once in each configured period.
+    pub(super) async fn scrub_by_itself(self, task: Task) {
         let mut is_asked = false;
-        while !stop.is_cancelled() {
+        loop {
             if is_asked || self.scrub().is_due(self.blobs.consensus().now_ms()) {
                 is_asked = tokio::select! {
-                    () = stop.cancelled() => return self.scrub_stops().await,
                     // Requested during a pass: begin again without waiting.
                     () = self.scrub().asked.notified(), if !is_asked => true,
-                    () = self.pass(is_asked) => false,
+                    () = self.pass(is_asked, &task) => false,
                 };
                 continue;
             }
             tokio::select! {
-                () = stop.cancelled() => return,
                 () = tokio::time::sleep(LOOK_EVERY) => {}
                 () = self.scrub().asked.notified() => is_asked = true,
             }
         }
     }
 
-    async fn scrub_stops(self) {
-        let _ = blocking(move || self.scrub().write()).await;
+    /// Stores the position of the scrub.
+    pub(super) async fn save_scrub(&self) {
+        let upkeep = self.clone();
+        let _ = blocking(move || upkeep.scrub().write()).await;
     }
 
     /// One pass. It continues the last one if that was interrupted, unless a new pass was requested.
-    async fn pass(&self, is_asked: bool) {
+    async fn pass(&self, is_asked: bool, task: &Task) {
         let is_over = {
             let pass = self.scrub().pass.lock();
             pass.began_ms == 0 || pass.ended_ms.is_some()
@@ -247,8 +248,8 @@ impl Upkeep {
         if is_asked || is_over {
             self.scrub().begin(self.blobs.consensus().now_ms());
         }
-        if let Err(error) = self.pass_at(is_asked).await {
-            tracing::error!(%error, "the scrub was interrupted; retrying");
+        if let Err(error) = self.pass_at(is_asked, task).await {
+            task.report(Err(error));
             // Pause, so that a failing disk is not read again and again.
             tokio::time::sleep(LOOK_EVERY).await;
             return;
@@ -259,8 +260,8 @@ impl Upkeep {
             pass.clone()
         };
         tracing::info!(files = pass.checked, bytes = pass.checked_bytes, damaged = pass.damaged, "verified all files");
-        let upkeep = self.clone();
-        let _ = blocking(move || upkeep.scrub().write()).await;
+        task.succeeded();
+        self.save_scrub().await;
     }
 
     /// The rate at which a pass takes the whole period, for the files that this node has now.
@@ -268,7 +269,7 @@ impl Upkeep {
         (self.blobs.counts().held_bytes / self.scrub().period.as_secs().max(1)).max(RATE_MIN)
     }
 
-    async fn pass_at(&self, is_asked: bool) -> Result<(), StorageError> {
+    async fn pass_at(&self, is_asked: bool, task: &Task) -> Result<(), StorageError> {
         let upkeep = self.clone();
         blocking(move || {
             let returned = take_back(upkeep.blobs.disk())?;
@@ -291,13 +292,13 @@ impl Upkeep {
                     rate = Rate::new(bytes);
                 }
                 // If the file is being fetched or verified, it is hashed anyway.
-                let Some(claim) = self.blobs.claims().claim_to_look(digest) else { continue };
+                let Some(claim) = self.blobs.claims().claim_to_verify(digest) else { continue };
                 if self.check(claim, Some(&rate)).await? {
                     self.scrub().checked(&digest, size);
                 }
                 if written.elapsed() >= WRITTEN_EVERY {
-                    let upkeep = self.clone();
-                    blocking(move || upkeep.scrub().write()).await?;
+                    task.succeeded();
+                    self.save_scrub().await;
                     written = Instant::now();
                 }
             }
@@ -308,11 +309,12 @@ impl Upkeep {
         }
     }
 
-    /// Verifies files that may be damaged, until told to stop.
-    pub(super) async fn verify_suspected(self, stop: CancellationToken) {
+    /// Verifies files that may be damaged.
+    pub(super) async fn verify_suspected(self, task: Task) {
         let mut suspected = self.blobs.suspected();
-        while let Some(next) = stop.run_until_cancelled(suspected.recv()).await {
-            match next {
+        loop {
+            task.succeeded();
+            match suspected.recv().await {
                 Ok(digest) => self.verify_soon(digest),
                 // The scrub verifies them later.
                 Err(RecvError::Lagged(_)) => {}
@@ -329,7 +331,7 @@ impl Upkeep {
             let began = Instant::now();
             // The pull that found it may be fetching a copy from another node.
             let claim = loop {
-                match upkeep.blobs.claims().claim_to_look(digest) {
+                match upkeep.blobs.claims().claim_to_verify(digest) {
                     Some(claim) => break claim,
                     None if began.elapsed() > CLAIMED_WITHIN => return,
                     None => tokio::time::sleep(CLAIMED_EACH).await,
@@ -357,7 +359,7 @@ impl Upkeep {
                 return self.wants_another(digest, None).await.map(|()| false);
             }
         };
-        let mut reading = Reading::new(blob, digest.algorithm());
+        let mut reading = Verification::new(blob, digest.algorithm());
         while !reading.is_at_end() {
             if let Some(rate) = rate {
                 let left = usize::try_from(reading.blob.size - reading.offset).unwrap_or(READ_BYTES);
@@ -431,7 +433,7 @@ pub(crate) fn take_back(disk: &BlobStore) -> Result<Vec<Digest>, StorageError> {
     let mut returned = Vec::new();
     for file in disk.not_replaced()? {
         let digest = *file.digest();
-        if Reading::new(file, digest.algorithm()).verify(&digest).unwrap_or(false) {
+        if Verification::new(file, digest.algorithm()).verify(&digest).unwrap_or(false) {
             disk.take_back(&digest)?;
             tracing::warn!(%digest, "a file that was set aside as damaged is intact: check the memory of this machine");
             returned.push(digest);
@@ -441,14 +443,14 @@ pub(crate) fn take_back(disk: &BlobStore) -> Result<Vec<Digest>, StorageError> {
 }
 
 /// A file that is being hashed.
-pub(crate) struct Reading {
+pub(crate) struct Verification {
     blob: BlobFile,
     offset: u64,
     hasher: Hasher,
     sums: Summing,
 }
 
-impl Reading {
+impl Verification {
     pub(crate) fn new(blob: BlobFile, algorithm: Algorithm) -> Self {
         Self { blob, offset: 0, hasher: Hasher::new(algorithm), sums: Summing::default() }
     }

@@ -6,40 +6,31 @@ use std::time::Duration;
 use flotilla_raft::Member;
 use flotilla_storage::{Digest, StorageError};
 use futures::future::join_all;
-use tokio_util::sync::CancellationToken;
 
 use super::Upkeep;
-use crate::blobs::{blocking, placement};
+use crate::blobs::placement;
+use crate::blocking::blocking;
 
 /// How often to check the remaining copies.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// How many copies are checked at a time.
 const ASKED_AT_ONCE: usize = 32;
 
 impl Upkeep {
-    /// Removes copies that belong on other nodes once they have arrived there, until told to stop.
-    pub(super) async fn remove_surplus(self, stop: CancellationToken) {
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
-            }
-            for some in self.blobs.tally().surplus().chunks(ASKED_AT_ONCE) {
-                for (digest, gone) in join_all(some.iter().map(|digest| self.leave(*digest))).await {
-                    match gone {
-                        Ok(true) => tracing::debug!(%digest, "removed a copy that belongs on other nodes"),
-                        Ok(false) => {}
-                        Err(error) => {
-                            tracing::error!(%digest, %error, "cannot remove a copy that belongs on other nodes")
-                        }
-                    }
-                }
-                if stop.is_cancelled() {
-                    return;
+    /// Removes copies that belong on other nodes and have arrived there. One that fails does not stop the others.
+    pub(super) async fn remove_surplus(self) -> Result<(), StorageError> {
+        let mut result = Ok(());
+        for some in self.blobs.tally().surplus().chunks(ASKED_AT_ONCE) {
+            for (digest, gone) in join_all(some.iter().map(|digest| self.leave(*digest))).await {
+                match gone {
+                    Ok(true) => tracing::debug!(%digest, "removed a copy that belongs on other nodes"),
+                    Ok(false) => {}
+                    Err(error) => result = Err(error),
                 }
             }
         }
+        result
     }
 
     /// Removes one copy if all nodes that should have the blob have it. Returns whether it was removed.

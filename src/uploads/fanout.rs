@@ -14,7 +14,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::blobs::{PeerError, Peers};
+use crate::peer_client::PeerClient;
+use crate::peer_client::PeerError;
 
 /// How many pieces may wait for one peer. All lanes and the local writer share their bytes.
 const QUEUED_PIECES: usize = 4;
@@ -48,7 +49,7 @@ enum Item {
 
 impl Fanout {
     /// Begins an empty copy on each of `nodes`. `stall` is how long a client may pause within a body.
-    pub(super) fn begin(peers: &Peers, upload: Uuid, nodes: Vec<Member>, stall: Duration) -> Self {
+    pub(super) fn begin(peers: &PeerClient, upload: Uuid, nodes: Vec<Member>, stall: Duration) -> Self {
         let lanes = nodes.into_iter().map(|peer| {
             let (items, received) = mpsc::channel(QUEUED_PIECES);
             let node = peer.id;
@@ -121,7 +122,7 @@ impl Lane {
 }
 
 struct LaneTask {
-    peers: Peers,
+    peers: PeerClient,
     peer: Member,
     upload: Uuid,
     /// The length of the peer's copy, in bytes, at the end of the last complete request.

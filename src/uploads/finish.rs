@@ -5,11 +5,8 @@ use bytes::Bytes;
 use flotilla_raft::{Answer, Body, Command, ProposeError, Refusal, actor};
 use flotilla_storage::{Digest, SealError, StorageError};
 
-use super::session::{Content, Turn, UploadError};
-use crate::blobs::{Blobs, Copying, Source, StoreError, Wanted};
-
-/// How often copies are tried if their holders left the cluster or collected the bytes in the meantime.
-const ATTEMPTS: usize = 3;
+use super::session::{SessionContent, Turn, UploadError};
+use crate::blobs::{BlobError, Blobs, Redundancy, ReplicaSource, Replication};
 
 /// A finished upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,16 +32,16 @@ impl Turn {
         let result = self.conclude(digest).await;
         match &result {
             Ok(_) => {
-                *self.content = Content::Gone;
+                *self.content = SessionContent::Gone;
                 self.session.cancel();
             }
             // Otherwise, refused bytes would fill the disk.
             Err(UploadError::Refused(_)) => {
-                *self.content = Content::Gone;
+                *self.content = SessionContent::Gone;
                 self.session.cancel();
             }
             // The file is lost, so the session cannot continue.
-            Err(_) if matches!(*self.content, Content::Gone) => self.session.cancel(),
+            Err(_) if matches!(*self.content, SessionContent::Gone) => self.session.cancel(),
             Err(_) => self.roll_back().await?,
         }
         result
@@ -52,22 +49,22 @@ impl Turn {
 
     async fn conclude(&mut self, digest: Digest) -> Result<Finished, UploadError> {
         let blobs = self.session.uploads().blobs().clone();
-        let wanted = blobs.wanted(self.session.repository());
-        let copying = match &mut *self.content {
-            Content::Gone => return Err(UploadError::Unknown),
-            Content::Memory(held) => {
+        let wanted = blobs.redundancy(self.session.repository());
+        let replication = match &mut *self.content {
+            SessionContent::Gone => return Err(UploadError::Unknown),
+            SessionContent::Memory(held) => {
                 if Digest::of(digest.algorithm(), held.bytes()) != digest {
                     return Err(UploadError::DigestMismatch { digest });
                 }
                 let body = Body::Inline(Bytes::copy_from_slice(held.bytes()));
                 let size = held.bytes().len() as u64;
-                return self.link(digest, size, body).await?.map_err(refused);
+                return finished(self.link(digest, size, body).await?);
             }
-            Content::Sealed { digest: sealed, .. } if *sealed != digest => {
+            SessionContent::Sealed { digest: sealed, .. } if *sealed != digest => {
                 return Err(UploadError::DigestMismatch { digest });
             }
-            Content::Sealed { size, .. } => Copying::new(&blobs, digest, *size, Source::File, wanted),
-            Content::File(file) => {
+            SessionContent::Sealed { size, .. } => Replication::new(&blobs, digest, *size, ReplicaSource::File, wanted),
+            SessionContent::File(file) => {
                 let (consensus, repository) = (blobs.consensus(), self.session.repository());
                 let size = file.writer.len();
                 // Apply decides this again. Here, it saves copying the bytes.
@@ -84,7 +81,8 @@ impl Turn {
                 self.seal(&blobs, digest, sums, wanted).await?
             }
         };
-        self.copy_and_link(digest, copying).await
+        let (this, size) = (&*self, replication.size());
+        finished(replication.commit(|body| this.link(digest, size, body)).await?)
     }
 
     /// Makes the file durable here and its copies on other nodes, all at the same time.
@@ -93,13 +91,13 @@ impl Turn {
         blobs: &Blobs,
         digest: Digest,
         sums: Digest,
-        wanted: Wanted,
-    ) -> Result<Copying, UploadError> {
-        let Content::File(mut file) = std::mem::replace(&mut *self.content, Content::Gone) else {
+        wanted: Redundancy,
+    ) -> Result<Replication, UploadError> {
+        let SessionContent::File(mut file) = std::mem::replace(&mut *self.content, SessionContent::Gone) else {
             return Err(UploadError::Unknown);
         };
         let size = file.writer.len();
-        let mut copying = Copying::new(blobs, digest, size, Source::File, wanted);
+        let mut replication = Replication::new(blobs, digest, size, ReplicaSource::File, wanted);
         file.fanout.commit().await;
         let (sealed, answers) = futures::join!(file.writer.seal(digest), file.fanout.seal(digest, size, sums));
         match sealed {
@@ -110,32 +108,13 @@ impl Turn {
                 return Err(StorageError::corrupt(what).into());
             }
         }
-        blobs.tally().came(&digest);
+        blobs.tally().stored(&digest);
         self.sealed(digest, size);
-        answers.into_iter().for_each(|(node, answer)| copying.expect(node, answer));
-        Ok(copying)
+        answers.into_iter().for_each(|(node, answer)| replication.expect(node, answer));
+        Ok(replication)
     }
 
-    async fn copy_and_link(&self, digest: Digest, mut copying: Copying) -> Result<Finished, UploadError> {
-        for _ in 0..ATTEMPTS {
-            copying.wait().await.map_err(|error| match error {
-                StoreError::NoQuorum => UploadError::NoQuorum,
-                StoreError::Storage(error) => UploadError::Storage(error),
-            })?;
-            match self.link(digest, copying.size(), copying.body()).await? {
-                Ok(finished) => {
-                    copying.finish_in_background();
-                    return Ok(finished);
-                }
-                Err(Refusal::HoldersGone) => copying.forget_gone(),
-                Err(Refusal::PromiseExpired) => copying.promise_again(),
-                Err(refusal) => return Err(refused(refusal)),
-            }
-        }
-        Err(UploadError::NoQuorum)
-    }
-
-    async fn link(&self, digest: Digest, size: u64, body: Body) -> Result<Result<Finished, Refusal>, UploadError> {
+    async fn link(&self, digest: Digest, size: u64, body: Body) -> Result<Answer, UploadError> {
         self.session.check_open()?;
         // The session's id is the request id, so a second digest would get the answer to the first one.
         if *self.session.proposed().get_or_init(|| digest) != digest {
@@ -144,20 +123,32 @@ impl Turn {
         let repository = self.session.repository().clone();
         let command = Command::LinkBlob { repository, digest, size, body };
         match self.session.uploads().blobs().consensus().propose(self.session.id(), command).await {
-            Ok(Answer { revision, result: Ok(_) }) => Ok(Ok(Finished { revision })),
-            Ok(Answer { result: Err(refusal), .. }) => Ok(Err(refusal)),
+            Ok(answer) => Ok(answer),
             Err(ProposeError::NoQuorum) => Err(UploadError::NoQuorum),
             Err(ProposeError::OutcomeUnknown) => Err(UploadError::OutcomeUnknown),
         }
     }
 }
 
-/// Other links are only refused because of their holders, or because the log moved on too far while they waited. A retry
-/// will tell.
-fn refused(refusal: Refusal) -> UploadError {
-    if matches!(refusal, Refusal::QuotaExceeded { .. } | Refusal::RepositoryDeleting) {
-        return UploadError::Refused(refusal);
+impl From<BlobError> for UploadError {
+    fn from(error: BlobError) -> Self {
+        match error {
+            BlobError::TooFewCopies | BlobError::Unreachable => Self::NoQuorum,
+            BlobError::Storage(error) => Self::Storage(error),
+        }
     }
-    tracing::warn!(%refusal, "cannot link an upload to its repository");
-    UploadError::OutcomeUnknown
+}
+
+fn finished(answer: Answer) -> Result<Finished, UploadError> {
+    match answer.result {
+        Ok(_) => Ok(Finished { revision: answer.revision }),
+        Err(refusal @ (Refusal::QuotaExceeded { .. } | Refusal::RepositoryDeleting)) => {
+            Err(UploadError::Refused(refusal))
+        }
+        // Other links are only refused because the log moved on too far while they waited. A retry will tell.
+        Err(refusal) => {
+            tracing::warn!(%refusal, "cannot link an upload to its repository");
+            Err(UploadError::OutcomeUnknown)
+        }
+    }
 }

@@ -2,7 +2,6 @@
 
 mod fanout;
 mod finish;
-mod serve;
 mod session;
 mod sessions;
 pub(crate) mod upload_id;
@@ -12,7 +11,6 @@ use std::sync::Arc;
 use crate::blobs::Blobs;
 use sessions::Sessions;
 
-pub(crate) use serve::configure_peer;
 pub(crate) use session::{Session, Turn, UploadError};
 pub(crate) use sessions::OneRequest;
 

@@ -19,7 +19,8 @@ use uuid::Uuid;
 
 use super::Uploads;
 use super::fanout::Fanout;
-use crate::blobs::{Blobs, BodyError, Pieces, Writer, blocking};
+use crate::blobs::{Blobs, BodyError, Pieces, StagingWriter};
+use crate::blocking::blocking;
 use crate::http::memory::{Budget, Share};
 
 /// How long a request waits for the previous one, which may not have noticed yet that its connection broke.
@@ -83,7 +84,7 @@ pub(crate) struct Session {
     /// The client that opened it.
     actor: Arc<str>,
     memory: Budget,
-    content: Arc<tokio::sync::Mutex<Content>>,
+    content: Arc<tokio::sync::Mutex<SessionContent>>,
     offset: AtomicU64,
     cancelled: AtomicBool,
     touched: Mutex<Instant>,
@@ -92,7 +93,7 @@ pub(crate) struct Session {
 }
 
 /// Where the bytes of a session are.
-pub(super) enum Content {
+pub(super) enum SessionContent {
     /// In memory, while they are few. They become part of a log entry, or move to a file when there are more.
     Memory(Held),
     /// In a staging file here, and in unfinished copies on other nodes.
@@ -113,7 +114,7 @@ pub(super) enum Content {
 /// A session's file and its copies.
 pub(super) struct OnDisk {
     /// This node's file.
-    pub(super) writer: Writer,
+    pub(super) writer: StagingWriter,
     /// The other nodes' copies.
     pub(super) fanout: Fanout,
 }
@@ -154,7 +155,7 @@ impl Session {
             repository,
             actor: actor::current(),
             memory,
-            content: Arc::new(Content::Memory(held).into()),
+            content: Arc::new(SessionContent::Memory(held).into()),
             offset: AtomicU64::new(0),
             cancelled: AtomicBool::new(false),
             touched: Mutex::new(Instant::now()),
@@ -207,7 +208,7 @@ impl Session {
         turn.roll_back().await?;
         self.check_open()?;
         match *turn.content {
-            Content::Gone => Err(UploadError::Unknown),
+            SessionContent::Gone => Err(UploadError::Unknown),
             _ => Ok(turn),
         }
     }
@@ -217,7 +218,7 @@ impl Session {
         self.cancelled.store(true, Ordering::Release);
         self.uploads.close_session(self.id);
         if let Ok(mut content) = self.content.try_lock() {
-            *content = Content::Gone;
+            *content = SessionContent::Gone;
         }
     }
 
@@ -226,7 +227,7 @@ impl Session {
         let Ok(mut content) = self.content.try_lock() else { return false };
         let is_empty = self.offset() == 0;
         if is_empty {
-            *content = Content::Gone;
+            *content = SessionContent::Gone;
         }
         is_empty
     }
@@ -253,7 +254,7 @@ impl Session {
 /// A request's exclusive use of a session.
 pub(crate) struct Turn {
     pub(super) session: Arc<Session>,
-    pub(super) content: OwnedMutexGuard<Content>,
+    pub(super) content: OwnedMutexGuard<SessionContent>,
 }
 
 impl Turn {
@@ -264,7 +265,7 @@ impl Turn {
 
     /// Whether the bytes are already durable here under their digest, and only copies and the link are missing.
     pub(crate) fn is_sealed(&self) -> bool {
-        matches!(*self.content, Content::Sealed { .. })
+        matches!(*self.content, SessionContent::Sealed { .. })
     }
 
     /// Receives a request's body, of `length` bytes if that is known. The bytes only count once [`Turn::commit`] or
@@ -318,15 +319,17 @@ impl Turn {
     }
 
     async fn take(&mut self, piece: Bytes) -> Result<(), UploadError> {
-        if let Content::Memory(held) = &mut *self.content {
+        if let SessionContent::Memory(held) = &mut *self.content {
             if held.extend(&piece) {
                 return Ok(());
             }
             self.spill().await?;
         }
         match &mut *self.content {
-            Content::File(file) => Ok(file.push(piece).await?),
-            Content::Memory(_) | Content::Sealed { .. } | Content::Gone => Err(UploadError::Unknown),
+            SessionContent::File(file) => Ok(file.push(piece).await?),
+            SessionContent::Memory(_) | SessionContent::Sealed { .. } | SessionContent::Gone => {
+                Err(UploadError::Unknown)
+            }
         }
     }
 
@@ -336,19 +339,19 @@ impl Turn {
         let disk = blobs.disk().clone();
         let staging = blocking(move || disk.stage()).await??;
         // The digest is not known yet, so the copies go to any nodes. Once it is, they move to where they belong.
-        let (key, copies) = (self.session.id.as_bytes(), blobs.wanted(&self.session.repository).replicas);
-        let mut peers = blobs.takers(key.last_chunk::<8>().map_or(&[], |key| key), copies);
+        let (key, copies) = (self.session.id.as_bytes(), blobs.redundancy(&self.session.repository).replicas);
+        let mut peers = blobs.replication_targets(key.last_chunk::<8>().map_or(&[], |key| key), copies);
         peers.truncate(copies.saturating_sub(1));
         let fanout = Fanout::begin(blobs.peers(), self.session.id, peers, blobs.config().body_timeout);
-        let mut file = Box::new(OnDisk { writer: Writer::new(staging), fanout });
-        if let Content::Memory(held) = &*self.content
+        let mut file = Box::new(OnDisk { writer: StagingWriter::new(staging), fanout });
+        if let SessionContent::Memory(held) = &*self.content
             && !held.bytes.is_empty()
         {
             file.push(Bytes::copy_from_slice(&held.bytes)).await?;
             // Memory holds them until they are written, because they belong to completed requests.
             file.writer.flush().await?;
         }
-        *self.content = Content::File(file);
+        *self.content = SessionContent::File(file);
         Ok(())
     }
 
@@ -359,11 +362,11 @@ impl Turn {
     pub(crate) async fn commit(mut self) -> Result<u64, UploadError> {
         self.session.check_open()?;
         match &mut *self.content {
-            Content::Gone => return Err(UploadError::Unknown),
+            SessionContent::Gone => return Err(UploadError::Unknown),
             // Nothing can be added to bytes that are already durable under their digest.
-            Content::Sealed { size, .. } => return Err(UploadError::OutOfOrder { offset: *size }),
-            Content::Memory(_) => {}
-            Content::File(file) => {
+            SessionContent::Sealed { size, .. } => return Err(UploadError::OutOfOrder { offset: *size }),
+            SessionContent::Memory(_) => {}
+            SessionContent::File(file) => {
                 if let Err(error) = file.writer.flush().await {
                     self.roll_back().await?;
                     return Err(error.into());
@@ -383,17 +386,17 @@ impl Turn {
             return Ok(());
         }
         match &mut *self.content {
-            Content::Memory(held) => held.truncate(offset),
+            SessionContent::Memory(held) => held.truncate(offset),
             // A session without bytes has no file and no copies.
-            Content::File(_) if offset == 0 => {
+            SessionContent::File(_) if offset == 0 => {
                 let held = Held { bytes: Vec::new(), share: self.session.memory.share() };
-                *self.content = Content::Memory(held);
+                *self.content = SessionContent::Memory(held);
             }
-            Content::File(file) => {
+            SessionContent::File(file) => {
                 file.fanout.abort();
                 file.writer.truncate(offset).await?;
             }
-            Content::Sealed { .. } | Content::Gone => {}
+            SessionContent::Sealed { .. } | SessionContent::Gone => {}
         }
         Ok(())
     }
@@ -401,12 +404,12 @@ impl Turn {
     /// Records that the file has become a blob here.
     pub(super) fn sealed(&mut self, digest: Digest, size: u64) {
         let (_, pin) = self.session.blobs().consensus().promises().pin(&digest);
-        *self.content = Content::Sealed { digest, size, _pin: pin };
+        *self.content = SessionContent::Sealed { digest, size, _pin: pin };
         self.session.offset.store(size, Ordering::Release);
     }
 }
 
-impl Content {
+impl SessionContent {
     fn len(&self) -> u64 {
         match self {
             Self::Memory(held) => held.bytes.len() as u64,

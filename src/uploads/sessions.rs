@@ -5,9 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{RepositoryName, actor};
+use flotilla_raft::{RepositoryName, Tasks, actor};
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::session::{Session, UploadError};
@@ -97,7 +96,7 @@ impl Uploads {
     }
 
     /// Whether a session with this id is open here.
-    pub(super) fn has_session(&self, id: Uuid) -> bool {
+    pub(crate) fn has_session(&self, id: Uuid) -> bool {
         self.sessions.table.lock().contains_key(&id)
     }
 
@@ -106,13 +105,14 @@ impl Uploads {
         self.sessions.table.lock().remove(&id);
     }
 
-    /// Ends expired sessions and copies, until told to stop.
-    pub(crate) async fn sweep(self, stop: CancellationToken) {
-        let every = SWEEP_EVERY.min(self.blobs.config().upload_ttl / 2).max(Duration::from_millis(100));
-        while stop.run_until_cancelled(tokio::time::sleep(every)).await.is_some() {
-            self.sweep_sessions();
-            self.sweep_copies().await;
-        }
+    /// Starts the task that ends expired sessions and copies.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        let pause = SWEEP_EVERY.min(self.blobs.config().upload_ttl / 2).max(Duration::from_millis(100));
+        tasks.every("expired uploads", pause, self, |uploads| async move {
+            uploads.sweep_sessions();
+            uploads.sweep_copies().await;
+            anyhow::Ok(())
+        });
     }
 
     fn sweep_sessions(&self) {

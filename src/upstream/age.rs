@@ -11,7 +11,7 @@ use reqwest::{Method, Response};
 use serde::Deserialize;
 
 use super::client::read;
-use super::{Cached, Fetcher, Problem};
+use super::{Cached, Fetcher, UpstreamError};
 use crate::timestamp;
 
 /// The largest configuration of an image and the largest manifest that are read for a date, in bytes.
@@ -60,7 +60,7 @@ impl Fetcher {
         digest: Digest,
         manifest: &str,
         previous: &[Digest],
-    ) -> Result<(), Problem> {
+    ) -> Result<(), UpstreamError> {
         if cached.upstream.min_age.is_zero() {
             return Ok(());
         }
@@ -89,23 +89,23 @@ impl Fetcher {
     }
 
     /// As [`Fetcher::check_age`], if the manifest has been checked before.
-    pub(super) fn check_known_age(&self, cached: &Cached, digest: &Digest) -> Result<(), Problem> {
+    pub(super) fn check_known_age(&self, cached: &Cached, digest: &Digest) -> Result<(), UpstreamError> {
         let known = self.0.manifests.uploaded.get(&(cached.repository.clone(), *digest));
         known.map_or(Ok(()), |uploaded| old_enough(cached, uploaded))
     }
 
-    async fn uploaded_image(&self, cached: &Cached, digest: &Digest) -> Result<SystemTime, Problem> {
+    async fn uploaded_image(&self, cached: &Cached, digest: &Digest) -> Result<SystemTime, UpstreamError> {
         let image = self.request(Method::GET, cached, &format!("manifests/{digest}")).await?;
         let image = read(image, DATED_BYTES).await.map_err(unreadable)?;
         self.uploaded(cached, serde_json::from_slice(&image).unwrap_or_default()).await
     }
 
     /// When the newest part was uploaded.
-    async fn uploaded(&self, cached: &Cached, dated: Dated) -> Result<SystemTime, Problem> {
+    async fn uploaded(&self, cached: &Cached, dated: Dated) -> Result<SystemTime, UpstreamError> {
         let unknown = || {
             let registry = cached.upstream.registry();
             let message = format!("cannot find out how long {registry} has had this image, which min_age requires");
-            Problem::new(StatusCode::FORBIDDEN, message)
+            UpstreamError::new(StatusCode::FORBIDDEN, message)
         };
         let config = dated.config.ok_or_else(unknown)?;
         let answer = self.request(Method::GET, cached, &format!("blobs/{}", config.digest)).await?;
@@ -138,11 +138,11 @@ fn modified(answer: &Response) -> Option<SystemTime> {
     Some(modified.into())
 }
 
-fn unreadable(error: anyhow::Error) -> Problem {
-    Problem::unavailable(format!("cannot find out the age of the image: {error:#}"))
+fn unreadable(error: anyhow::Error) -> UpstreamError {
+    UpstreamError::unavailable(format!("cannot find out the age of the image: {error:#}"))
 }
 
-fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), Problem> {
+fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), UpstreamError> {
     let (age, min_age) = (uploaded.elapsed().unwrap_or_default(), cached.upstream.min_age);
     if age >= min_age {
         return Ok(());
@@ -150,5 +150,5 @@ fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), Problem> {
     let (registry, age) = (cached.upstream.registry(), timestamp::duration(Duration::from_secs(age.as_secs())));
     let min_age = timestamp::duration(min_age);
     let message = format!("this image has only been at {registry} for {age}, but min_age is {min_age}");
-    Err(Problem::new(StatusCode::FORBIDDEN, message))
+    Err(UpstreamError::new(StatusCode::FORBIDDEN, message))
 }

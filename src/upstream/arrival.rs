@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::sync::watch;
 
-use super::Problem;
-use crate::blobs::blocking;
+use super::UpstreamError;
+use crate::blocking::blocking;
 
 /// How much is read at a time for a client, in bytes.
 const PIECE: u64 = 256 << 10;
@@ -47,7 +47,7 @@ pub(super) struct Progress {
     pub(super) is_kept: bool,
     /// How many bytes may be read. The last one only follows when the digest has been verified.
     pub(super) readable: u64,
-    pub(super) end: Option<Result<(), Problem>>,
+    pub(super) end: Option<Result<(), UpstreamError>>,
 }
 
 impl Arrival {
@@ -72,10 +72,10 @@ impl Arrival {
     ///
     /// # Errors
     /// 409 if this node reads the blob from another one.
-    pub(super) async fn size_for_peer(&self) -> Result<Option<u64>, Problem> {
+    pub(super) async fn size_for_peer(&self) -> Result<Option<u64>, UpstreamError> {
         let relayed = self.until(|progress| {
             let message = "this node reads the blob from another one";
-            progress.is_relayed.then(|| Err(Problem::new(StatusCode::CONFLICT, message)))
+            progress.is_relayed.then(|| Err(UpstreamError::new(StatusCode::CONFLICT, message)))
         });
         tokio::select! {
             // Both end when the blob has arrived.
@@ -86,7 +86,7 @@ impl Arrival {
     }
 
     /// The blob's size in bytes; `None` if the blob turns out to be in the repository.
-    pub(super) async fn size(&self) -> Result<Option<u64>, Problem> {
+    pub(super) async fn size(&self) -> Result<Option<u64>, UpstreamError> {
         self.until(|progress| match (progress.size, &progress.end) {
             (Some(size), Some(Err(problem))) if progress.readable < size => Some(Err(problem.clone())),
             (Some(size), _) => Some(Ok(Some(size))),
@@ -96,14 +96,14 @@ impl Arrival {
         .await
     }
 
-    async fn until<T>(&self, look: impl Fn(&Progress) -> Option<Result<T, Problem>>) -> Result<T, Problem> {
+    async fn until<T>(&self, look: impl Fn(&Progress) -> Option<Result<T, UpstreamError>>) -> Result<T, UpstreamError> {
         let mut progress = self.progress.clone();
         loop {
             if let Some(found) = look(&progress.borrow_and_update()) {
                 return found;
             }
             if progress.changed().await.is_err() {
-                return Err(Problem::unavailable("the blob is no longer being fetched; try again"));
+                return Err(UpstreamError::unavailable("the blob is no longer being fetched; try again"));
             }
         }
     }

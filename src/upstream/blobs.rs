@@ -13,7 +13,7 @@ use actix_web::http::header as response_header;
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
-use flotilla_raft::{Body, Command, Member, NodeId, Refusal, actor};
+use flotilla_raft::{Answer, Body, Command, Member, NodeId, Refusal, actor};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _, future};
@@ -24,12 +24,13 @@ use uuid::Uuid;
 
 use super::arrival::{Arrival, Progress};
 use super::serve::{PASSED_ON_HEADER, SIZE_HEADER};
-use super::{Cached, Fetcher, PEER_TIMEOUT, Problem};
-use crate::blobs::{Copying, Source, Writer, blocking};
+use super::{Cached, Fetcher, PEER_TIMEOUT, UpstreamError};
+use crate::blobs::{ReplicaSource, Replication, StagingWriter};
+use crate::blocking::blocking;
 use crate::http::error::{Code, HttpError};
 use crate::http::request;
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
-use crate::oci::content::ranges::{self, Wanted};
+use crate::oci::content::ranges::{self, RequestedRanges};
 
 /// The most blobs that are fetched at a time.
 const ARRIVALS_MAX: usize = 200;
@@ -62,9 +63,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long the node that fetches a blob may take to store it, after all others have it.
 const STORED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How often a blob is linked if nodes that had stored it leave the cluster or collect it in the meantime.
-const ATTEMPTS: usize = 3;
-
 /// How much of a blob's beginning clients get without waiting until it is written, in bytes.
 const FIRST_PIECE: usize = 4 << 10;
 
@@ -80,20 +78,20 @@ struct Incoming {
 
 /// Why a download was interrupted.
 struct Interrupted {
-    problem: Problem,
+    problem: UpstreamError,
     /// Whether another attempt would have the same result.
     is_final: bool,
 }
 
-impl From<Problem> for Interrupted {
-    fn from(problem: Problem) -> Self {
+impl From<UpstreamError> for Interrupted {
+    fn from(problem: UpstreamError) -> Self {
         Self { is_final: problem.is_final(), problem }
     }
 }
 
 impl From<StorageError> for Interrupted {
     fn from(error: StorageError) -> Self {
-        Problem::from(error).into()
+        UpstreamError::from(error).into()
     }
 }
 
@@ -147,7 +145,7 @@ impl Fetcher {
         };
         let Some(size) = size else { return Ok(None) };
         let asked = request::header(request, response_header::RANGE).filter(|_| request.method() == "GET");
-        let wanted = asked.map_or(Wanted::Whole, |asked| ranges::parse(asked, size));
+        let wanted = asked.map_or(RequestedRanges::Whole, |asked| ranges::parse(asked, size));
         let mut response = HttpResponse::Ok();
         response
             .insert_header((DOCKER_CONTENT_DIGEST, checked(digest)))
@@ -155,15 +153,15 @@ impl Fetcher {
             .insert_header((response_header::ACCEPT_RANGES, "bytes"))
             .content_type("application/octet-stream");
         let range = match wanted {
-            Wanted::Unsatisfiable => return Err(HttpError::range_not_satisfiable(size)),
-            Wanted::Parts(parts) if parts.len() == 1 => {
+            RequestedRanges::Unsatisfiable => return Err(HttpError::range_not_satisfiable(size)),
+            RequestedRanges::Parts(parts) if parts.len() == 1 => {
                 let part = parts[0].clone();
                 let place = format!("bytes {}-{}/{size}", part.start, part.end - 1);
                 response.status(StatusCode::PARTIAL_CONTENT).insert_header((response_header::CONTENT_RANGE, place));
                 part
             }
             // A client must accept the whole content instead of several ranges.
-            Wanted::Parts(_) | Wanted::Whole => 0..size,
+            RequestedRanges::Parts(_) | RequestedRanges::Whole => 0..size,
         };
         Ok(Some(response.body(SizedStream::new(range.end - range.start, arrival.read(range)))))
     }
@@ -176,7 +174,7 @@ impl Fetcher {
 
     /// Begins to fetch a blob, unless that has already begun. `for_peer`: another node relies on this one to ask the
     /// upstream.
-    pub(super) fn arrival(&self, cached: &Cached, digest: Digest, for_peer: bool) -> Result<Arrival, Problem> {
+    pub(super) fn arrival(&self, cached: &Cached, digest: Digest, for_peer: bool) -> Result<Arrival, UpstreamError> {
         let registry: Arc<str> = cached.upstream.registry().into();
         let mut blobs = self.0.blobs.lock();
         let of_upstream = || blobs.values().filter(|arrival| arrival.registry == registry);
@@ -185,9 +183,10 @@ impl Fetcher {
             || of_upstream().filter(|arrival| !arrival.is_relayed()).count() >= ARRIVALS_EACH;
         match blobs.entry((cached.repository.clone(), digest)) {
             Entry::Occupied(known) => Ok(known.get().clone()),
-            Entry::Vacant(_) if is_full => {
-                Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many blobs are being fetched; try again later"))
-            }
+            Entry::Vacant(_) if is_full => Err(UpstreamError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too many blobs are being fetched; try again later",
+            )),
             Entry::Vacant(free) => {
                 let (sender, arrival) = Arrival::begin(registry, for_peer);
                 free.insert(arrival.clone());
@@ -219,19 +218,19 @@ impl Fetcher {
         digest: Digest,
         for_peer: bool,
         progress: &watch::Sender<Progress>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), UpstreamError> {
         let consensus = &self.0.oci.consensus;
         // First, because no other node can help if this one has no space.
         self.0.oci.blobs.require_room().await?;
         if self.has(cached, &digest).await? {
             return Ok(());
         }
-        let (mut writer, mut failures) = (None::<Writer>, 0);
-        let (mut last, began) = (Problem::unavailable("no node can fetch the blob"), Instant::now());
+        let (mut writer, mut failures) = (None::<StagingWriter>, 0);
+        let (mut last, began) = (UpstreamError::unavailable("no node can fetch the blob"), Instant::now());
         // How often each node refused.
         let mut refusals: HashMap<NodeId, usize> = HashMap::new();
         let peer = loop {
-            let before = writer.as_ref().map_or(0, Writer::len);
+            let before = writer.as_ref().map_or(0, StagingWriter::len);
             // Clients know its size, so they must get the rest from here.
             let has_begun = progress.borrow().size.is_some();
             let id = |node: &Option<Member>| node.as_ref().map_or(consensus.node_id(), |peer| peer.id);
@@ -315,7 +314,7 @@ impl Fetcher {
             }
             tokio::time::sleep(PAUSE).await;
         };
-        let writer = writer.ok_or_else(|| Problem::unavailable("the blob did not arrive"))?;
+        let writer = writer.ok_or_else(|| UpstreamError::unavailable("the blob did not arrive"))?;
         let kept = self.keep(cached, digest, writer, progress, peer.as_ref()).await;
         if kept.is_err() && peer.is_none() {
             // Otherwise a file that nothing names would stay for as long as one of an unfinished push.
@@ -327,7 +326,7 @@ impl Fetcher {
 
     /// Links a blob that another repository has here, if the upstream has it in this one, too: a client may only see what it
     /// could pull there. Returns whether that worked.
-    async fn mount(&self, cached: &Cached, digest: &Digest) -> Result<bool, Problem> {
+    async fn mount(&self, cached: &Cached, digest: &Digest) -> Result<bool, UpstreamError> {
         let consensus = &self.0.oci.consensus;
         let inline = consensus.registry().body(digest)?.map(|body| body.len() as u64);
         let Some(size) = inline.or(consensus.registry().file_blob(digest)?) else { return Ok(false) };
@@ -364,7 +363,7 @@ impl Fetcher {
         is_there.then(|| Incoming { bytes: other.read(offset..size).boxed(), size, skipped: 0, is_kept: None })
     }
 
-    async fn ask_upstream(&self, cached: &Cached, digest: &Digest, offset: u64) -> Result<Incoming, Problem> {
+    async fn ask_upstream(&self, cached: &Cached, digest: &Digest, offset: u64) -> Result<Incoming, UpstreamError> {
         let mut headers = HeaderMap::new();
         if offset > 0 {
             headers.insert(RANGE, checked_range(offset));
@@ -396,8 +395,8 @@ impl Fetcher {
         let path = format!("/upstream/blobs/{digest}?repository={}&offset={offset}", cached.repository);
         let answer = self.while_reachable(Some(peer), self.0.oci.blobs.peers().stream(peer, &path));
         let answer = tokio::time::timeout(PEER_TIMEOUT, answer).await;
-        let answer = answer.map_err(|_| Problem::unavailable("another node does not answer"))?;
-        let answer: Response = answer?.map_err(|error| Problem::unavailable(error.to_string()))?;
+        let answer = answer.map_err(|_| UpstreamError::unavailable("another node does not answer"))?;
+        let answer: Response = answer?.map_err(|error| UpstreamError::unavailable(error.to_string()))?;
         let size = answer.headers().get(SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
         match size {
             Some(size) => {
@@ -407,12 +406,13 @@ impl Fetcher {
             }
             // That node has already tried several times.
             None if answer.status() == StatusCode::UNPROCESSABLE_ENTITY.as_u16() => {
-                let problem: Problem =
-                    answer.json().await.unwrap_or_else(|error| Problem::unavailable(error.to_string()));
+                let problem: UpstreamError =
+                    answer.json().await.unwrap_or_else(|error| UpstreamError::unavailable(error.to_string()));
                 Err(Interrupted { is_final: !problem.is_of_node, problem })
             }
             None => {
-                let problem = Problem::new(StatusCode::CONFLICT, format!("node {:012x} does not fetch it", peer.id));
+                let problem =
+                    UpstreamError::new(StatusCode::CONFLICT, format!("node {:012x} does not fetch it", peer.id));
                 Err(Interrupted { is_final: false, problem })
             }
         }
@@ -423,7 +423,7 @@ impl Fetcher {
         &self,
         peer: Option<&Member>,
         work: impl Future<Output = T>,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, UpstreamError> {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
@@ -431,7 +431,7 @@ impl Fetcher {
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
             if peer.is_some_and(|peer| !self.0.oci.consensus.reachable(peer.id)) {
-                return Err(Problem::unavailable("the node that fetches it does not answer"));
+                return Err(UpstreamError::unavailable("the node that fetches it does not answer"));
             }
         }
     }
@@ -451,11 +451,11 @@ impl Fetcher {
         peer: Option<&Member>,
         cached: &Cached,
         digest: &Digest,
-        writer: &mut Writer,
+        writer: &mut StagingWriter,
         progress: &watch::Sender<Progress>,
     ) -> Result<(), Interrupted> {
         let Incoming { bytes, size, mut skipped, is_kept } = incoming;
-        let wrong = |reason: &str| Problem::new(StatusCode::BAD_GATEWAY, format!("the blob {reason}"));
+        let wrong = |reason: &str| UpstreamError::new(StatusCode::BAD_GATEWAY, format!("the blob {reason}"));
         let known = progress.borrow().size;
         if known.is_some_and(|known| known != size) {
             return Err(wrong("changed its size during the download").into());
@@ -477,7 +477,7 @@ impl Fetcher {
         let most = size.saturating_sub(1);
         let mut pieces = self.0.oci.blobs.pieces(bytes).at_once();
         while let Some(piece) = self.while_reachable(peer, pieces.next()).await? {
-            let mut piece = piece.map_err(|error| Problem::unavailable(error.to_string()))?;
+            let mut piece = piece.map_err(|error| UpstreamError::unavailable(error.to_string()))?;
             let known = usize::try_from(skipped).unwrap_or(usize::MAX).min(piece.len());
             drop(piece.split_to(known));
             skipped -= known as u64;
@@ -496,12 +496,12 @@ impl Fetcher {
         }
         match writer.len() == size {
             true => Ok(()),
-            false => Err(Problem::unavailable("the connection ended early").into()),
+            false => Err(UpstreamError::unavailable("the connection ended early").into()),
         }
     }
 
     /// Begins the file of a blob.
-    async fn begin(&self, progress: &watch::Sender<Progress>) -> Result<Writer, Problem> {
+    async fn begin(&self, progress: &watch::Sender<Progress>) -> Result<StagingWriter, UpstreamError> {
         let disk = self.0.oci.blobs.disk().clone();
         let begun = blocking(move || {
             let mut staging = disk.stage()?;
@@ -510,7 +510,7 @@ impl Fetcher {
         });
         let (staging, file) = begun.await??;
         progress.send_modify(|progress| progress.file = Some(Arc::new(file)));
-        Ok(Writer::new(staging))
+        Ok(StagingWriter::new(staging))
     }
 
     /// Verifies a blob, and stores it for good. Only the node that asked the upstream names it in the log: `peer`, or this one
@@ -519,15 +519,15 @@ impl Fetcher {
         &self,
         cached: &Cached,
         digest: Digest,
-        mut writer: Writer,
+        mut writer: StagingWriter,
         progress: &watch::Sender<Progress>,
         peer: Option<&Member>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), UpstreamError> {
         let (oci, size) = (&self.0.oci, writer.len());
         let (actual, _) = writer.digests(digest.algorithm()).await?;
         if actual != digest {
             let message = format!("{} sent something other than {digest}", cached.upstream.registry());
-            return Err(Problem::new(StatusCode::BAD_GATEWAY, message));
+            return Err(UpstreamError::new(StatusCode::BAD_GATEWAY, message));
         }
         let file = progress.borrow().file.clone();
         progress.send_modify(|progress| progress.readable = size);
@@ -535,46 +535,36 @@ impl Fetcher {
             return Ok(());
         }
         if !oci.consensus.quorum_reachable() {
-            return Err(Problem::unavailable("no quorum, so the blob was not kept"));
+            return Err(UpstreamError::unavailable("no quorum, so the blob was not kept"));
         }
         if size <= INLINE_BODY_MAX {
             if self.is_stored_by(peer, cached, &digest).await? {
                 return Ok(());
             }
-            let file = file.ok_or_else(|| Problem::unavailable("the blob did not arrive"))?;
+            let file = file.ok_or_else(|| UpstreamError::unavailable("the blob did not arrive"))?;
             let read = blocking(move || {
                 let mut body = vec![0; usize::try_from(size).unwrap_or_default()];
                 file.read_exact_at(&mut body, 0).map(|()| Bytes::from(body))
             });
-            let body = read.await?.map_err(|error| Problem::unavailable(error.to_string()))?;
-            return self.link(cached, digest, size, Body::Inline(body)).await?.map_err(refused);
+            let body = read.await?.map_err(|error| UpstreamError::unavailable(error.to_string()))?;
+            return self.link(cached, digest, size, Body::Inline(body)).await?.result.map(drop).map_err(refused);
         }
         // Its pin keeps the file, so a node that only waits for another one must not have it.
-        let copying = || Copying::new(&oci.blobs, digest, size, Source::File, oci.blobs.wanted(&cached.repository));
-        let own = peer.is_none().then(copying);
+        let replication = || {
+            Replication::new(&oci.blobs, digest, size, ReplicaSource::File, oci.blobs.redundancy(&cached.repository))
+        };
+        let own = peer.is_none().then(replication);
         writer.seal(digest).await.map_err(|error| match error {
             SealError::Storage(error) => error.into(),
-            SealError::DigestMismatch { .. } => Problem::unavailable("the blob changed on this node's disk"),
+            SealError::DigestMismatch { .. } => UpstreamError::unavailable("the blob changed on this node's disk"),
         })?;
-        oci.blobs.tally().came(&digest);
-        let mut copying = match own {
+        oci.blobs.tally().stored(&digest);
+        let replication = match own {
             Some(own) => own,
             None if self.is_stored_by(peer, cached, &digest).await? => return Ok(()),
-            None => copying(),
+            None => replication(),
         };
-        for _ in 0..ATTEMPTS {
-            copying.wait().await.map_err(HttpError::from)?;
-            match self.link(cached, digest, size, copying.body()).await? {
-                Ok(()) => {
-                    copying.finish_in_background();
-                    return Ok(());
-                }
-                Err(Refusal::HoldersGone) => copying.forget_gone(),
-                Err(Refusal::PromiseExpired) => copying.promise_again(),
-                Err(refusal) => return Err(refused(refusal)),
-            }
-        }
-        Err(Problem::unavailable("too few nodes could store the blob"))
+        replication.commit(|body| self.link(cached, digest, size, body)).await?.result.map(drop).map_err(refused)
     }
 
     /// Waits for the node that fetched a blob. Until then, clients read it from the arrival. Returns whether it stored the
@@ -603,34 +593,28 @@ impl Fetcher {
         Ok(false)
     }
 
-    async fn link(
-        &self,
-        cached: &Cached,
-        digest: Digest,
-        size: u64,
-        body: Body,
-    ) -> Result<Result<(), Refusal>, Problem> {
+    async fn link(&self, cached: &Cached, digest: Digest, size: u64, body: Body) -> Result<Answer, HttpError> {
         let command = Command::LinkBlob { repository: cached.repository.clone(), digest, size, body };
-        let answer = self.0.oci.consensus.propose(Uuid::new_v4(), command).await.map_err(HttpError::from)?;
+        let answer = self.0.oci.consensus.propose(Uuid::new_v4(), command).await?;
         // Otherwise, the next client would make this node fetch it again.
         self.0.oci.consensus.wait_applied(answer.revision, STORED_WITHIN).await;
-        Ok(answer.result.map(drop))
+        Ok(answer)
     }
 }
 
-fn without_size(cached: &Cached, digest: &Digest) -> Problem {
+fn without_size(cached: &Cached, digest: &Digest) -> UpstreamError {
     let message = format!("{} does not say how large {digest} is", cached.upstream.registry());
-    Problem::new(StatusCode::BAD_GATEWAY, message)
+    UpstreamError::new(StatusCode::BAD_GATEWAY, message)
 }
 
-fn blob_error(problem: Problem) -> HttpError {
+fn blob_error(problem: UpstreamError) -> HttpError {
     match problem.status {
         404 => HttpError::not_found(Code::BlobUnknown, problem.message),
         _ => problem.into(),
     }
 }
 
-fn refused(refusal: Refusal) -> Problem {
+fn refused(refusal: Refusal) -> UpstreamError {
     HttpError::from(refusal).into()
 }
 

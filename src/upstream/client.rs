@@ -19,7 +19,7 @@ use reqwest::redirect::Policy;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 
-use super::Problem;
+use super::UpstreamError;
 use super::metrics::Metrics;
 use crate::documents::upstreams::Upstream;
 
@@ -121,7 +121,7 @@ impl Client {
         repository: &RepositoryName,
         what: &str,
         headers: HeaderMap,
-    ) -> Result<Response, Problem> {
+    ) -> Result<Response, UpstreamError> {
         let (path, scope) = (format!("{repository}/{what}"), format!("repository:{repository}:pull"));
         self.request(method, upstream, &path, &Scope { image: repository.as_str(), scope }, headers).await
     }
@@ -135,7 +135,7 @@ impl Client {
         upstream: &Upstream,
         repository: Option<&RepositoryName>,
         path: &str,
-    ) -> Result<Response, Problem> {
+    ) -> Result<Response, UpstreamError> {
         let (image, scope) = match repository {
             Some(name) => (name.as_str(), format!("repository:{name}:pull")),
             None => ("_catalog", "registry:catalog:*".to_owned()),
@@ -143,11 +143,13 @@ impl Client {
         self.request(Method::GET, upstream, path, &Scope { image, scope }, HeaderMap::new()).await
     }
 
-    fn http(&self, upstream: &Upstream) -> Result<&reqwest::Client, Problem> {
+    fn http(&self, upstream: &Upstream) -> Result<&reqwest::Client, UpstreamError> {
         match self.http.get(&upstream.ca) {
             Some(Ok(http)) => Ok(http),
-            Some(Err(error)) => Err(Problem::of_node(format!("cannot connect to {}: {error}", upstream.registry()))),
-            None => Err(Problem::unavailable("the settings have changed; try again")),
+            Some(Err(error)) => {
+                Err(UpstreamError::of_node(format!("cannot connect to {}: {error}", upstream.registry())))
+            }
+            None => Err(UpstreamError::unavailable("the settings have changed; try again")),
         }
     }
 
@@ -158,17 +160,17 @@ impl Client {
         path: &str,
         scope: &Scope<'_>,
         headers: HeaderMap,
-    ) -> Result<Response, Problem> {
+    ) -> Result<Response, UpstreamError> {
         // Without a connection, the cause may be the network of this node. Otherwise, other nodes would not get an answer either.
         let unreachable = |error: reqwest::Error| {
             let (is_of_node, reason) = (error.is_connect(), causes(error));
             // What rustls says if the response is not TLS.
             if reason.contains("InvalidContentType") {
                 let message = format!("{} does not use HTTPS; try http://", upstream.registry());
-                return Problem::new(StatusCode::BAD_GATEWAY, message);
+                return UpstreamError::new(StatusCode::BAD_GATEWAY, message);
             }
             let message = format!("{} cannot be reached: {reason}", upstream.registry());
-            Problem { is_of_node, ..Problem::unavailable(message) }
+            UpstreamError { is_of_node, ..UpstreamError::unavailable(message) }
         };
         let key = format!("{} {} {:?}", upstream.url(), scope.scope, upstream.credentials);
         let mut authorization = self.tokens.lock().get(&key).filter(|(_, end)| *end > Instant::now()).cloned();
@@ -183,7 +185,7 @@ impl Client {
             let answer = tokio::time::timeout(limit, request.send()).await;
             self.metrics.count(upstream.registry(), answer.as_ref().ok().and_then(|answer| answer.as_ref().ok()));
             let answer = answer.map_err(|_| {
-                Problem::unavailable(format!("{} cannot be reached: no response in time", upstream.registry()))
+                UpstreamError::unavailable(format!("{} cannot be reached: no response in time", upstream.registry()))
             })?;
             let answer = answer.map_err(unreachable)?;
             let asked = answer.url().origin();
@@ -195,7 +197,7 @@ impl Client {
                     upstream.registry(),
                     asked.ascii_serialization()
                 );
-                return Err(Problem::new(StatusCode::FORBIDDEN, message));
+                return Err(UpstreamError::new(StatusCode::FORBIDDEN, message));
             }
             if answer.status() != StatusCode::UNAUTHORIZED || is_logged_in {
                 return accepted(answer, upstream, scope.image).await;
@@ -222,14 +224,14 @@ impl Client {
         }
     }
 
-    fn cannot_log_in(&self, upstream: &Upstream, error: &anyhow::Error) -> Problem {
+    fn cannot_log_in(&self, upstream: &Upstream, error: &anyhow::Error) -> UpstreamError {
         let registry = upstream.registry();
         if self.is_operator {
-            return Problem::new(StatusCode::FORBIDDEN, format!("cannot log in at {registry}: {error:#}"));
+            return UpstreamError::new(StatusCode::FORBIDDEN, format!("cannot log in at {registry}: {error:#}"));
         }
         // Only operators should learn where the credentials are.
         tracing::error!(upstream = registry, reason = format!("{error:#}"), "cannot log in");
-        Problem::of_node(format!("{registry} cannot be reached: the node cannot log in there; its log says why"))
+        UpstreamError::of_node(format!("{registry} cannot be reached: the node cannot log in there; its log says why"))
     }
 
     /// How to log in, as the response demands it.
@@ -321,17 +323,17 @@ pub(crate) async fn read(answer: Response, limit: usize) -> anyhow::Result<Vec<u
 }
 
 /// The response if it has what was asked for.
-async fn accepted(answer: Response, upstream: &Upstream, repository: &str) -> Result<Response, Problem> {
+async fn accepted(answer: Response, upstream: &Upstream, repository: &str) -> Result<Response, UpstreamError> {
     let status = answer.status();
     if status.is_success() {
         return Ok(answer);
     }
     let retry_after = answer.headers().get(RETRY_AFTER).and_then(|value| Some(value.to_str().ok()?.to_owned()));
-    Err(Problem { retry_after, ..refused(status, upstream, repository, &reason(answer).await) })
+    Err(UpstreamError { retry_after, ..refused(status, upstream, repository, &reason(answer).await) })
 }
 
 /// The problem behind a status.
-fn refused(status: StatusCode, upstream: &Upstream, repository: &str, reason: &str) -> Problem {
+fn refused(status: StatusCode, upstream: &Upstream, repository: &str, reason: &str) -> UpstreamError {
     let registry = upstream.registry();
     let (status, message) = match status {
         StatusCode::NOT_FOUND => (status, format!("{registry} has no such image in {repository}{reason}")),
@@ -348,7 +350,7 @@ fn refused(status: StatusCode, upstream: &Upstream, repository: &str, reason: &s
             (own, format!("{registry} answers {status}{reason}"))
         }
     };
-    Problem::new(status, message)
+    UpstreamError::new(status, message)
 }
 
 /// The message in an error response, after a colon; empty if there is none.

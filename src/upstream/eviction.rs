@@ -11,7 +11,7 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::{Cached, Fetcher, UPSTREAM_ACTOR};
-use crate::blobs::blocking;
+use crate::blocking::blocking;
 use crate::oci::manifests::FETCHED_LEVEL;
 
 /// The name of the eviction in the history of tags.

@@ -17,8 +17,8 @@ use reqwest::{Method, Response};
 use serde::{Deserialize, Serialize};
 
 use super::client::{MANIFESTS, read};
-use super::{Cached, Fetcher, PEER_TIMEOUT, Problem};
-use crate::blobs::blocking;
+use super::{Cached, Fetcher, PEER_TIMEOUT, UpstreamError};
+use crate::blocking::blocking;
 use crate::http::error::{Code, HttpError};
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::oci::extract::Reference;
@@ -58,14 +58,14 @@ pub(super) struct Fetched {
     /// Whether the upstream has a new version that this cluster refuses.
     #[serde(default)]
     pub(super) is_refused: bool,
-    /// As in [`Problem`], if there is a warning.
+    /// As in [`UpstreamError`], if there is a warning.
     #[serde(default)]
     is_of_node: bool,
 }
 
 impl Fetched {
     /// A tag that could not be compared with the one of the upstream.
-    fn stale(reason: &Problem) -> Self {
+    fn stale(reason: &UpstreamError) -> Self {
         let warning = Some(format!("{reason}; this tag may be out of date"));
         Self { warning, unkept: None, is_refused: reason.is_conflict(), is_of_node: reason.is_of_node }
     }
@@ -86,7 +86,7 @@ impl Unkept {
     }
 }
 
-type Asked = Shared<BoxFuture<'static, Result<Fetched, Problem>>>;
+type Asked = Shared<BoxFuture<'static, Result<Fetched, UpstreamError>>>;
 
 /// What is known about tags, and the requests for manifests in progress.
 pub(super) struct Manifests {
@@ -134,7 +134,7 @@ struct Compared {
 
 impl Fetcher {
     /// Makes sure that a manifest is in its repository, and that a tag is up to date.
-    pub(super) async fn manifest(&self, cached: &Cached, reference: &str) -> Result<Fetched, Problem> {
+    pub(super) async fn manifest(&self, cached: &Cached, reference: &str) -> Result<Fetched, UpstreamError> {
         let Ok(reference) = Reference::parse(reference) else { return Ok(Fetched::default()) };
         let (registry, fresh_for) = (self.0.oci.consensus.registry(), cached.upstream.fresh_for);
         let current = match &reference {
@@ -164,7 +164,7 @@ impl Fetcher {
         }
         // It continues, so a later request gets the new version.
         let found = tokio::time::timeout(COMPARED_WITHIN, found).await.unwrap_or_else(|_| {
-            Err(Problem::unavailable(format!("{} does not answer in time", cached.upstream.registry())))
+            Err(UpstreamError::unavailable(format!("{} does not answer in time", cached.upstream.registry())))
         });
         Ok(found.unwrap_or_else(|problem| Fetched::stale(&problem)))
     }
@@ -195,7 +195,7 @@ impl Fetcher {
         let fetched = self.once(cached, format!("referrers {}@{digest}", cached.repository), fetched);
         // Those that were fetched before are here.
         let limit = if known.get(&key).is_some() { COMPARED_WITHIN } else { PEER_TIMEOUT };
-        let late = |_| Err(Problem::unavailable("the upstream does not answer in time"));
+        let late = |_| Err(UpstreamError::unavailable("the upstream does not answer in time"));
         let fetched = tokio::time::timeout(limit, fetched).await.unwrap_or_else(late);
         if let Err(problem) = &fetched {
             tracing::debug!(%problem, repository = %cached.repository, "cannot fetch all referrers");
@@ -204,12 +204,12 @@ impl Fetcher {
     }
 
     /// Asks for a manifest, or for something that leads to one.
-    pub(super) async fn request(&self, method: Method, cached: &Cached, what: &str) -> Result<Response, Problem> {
+    pub(super) async fn request(&self, method: Method, cached: &Cached, what: &str) -> Result<Response, UpstreamError> {
         let headers = HeaderMap::from_iter([(ACCEPT, MANIFESTS)]);
         self.client()?.send(method, &cached.upstream, &cached.remote, what, headers).await
     }
 
-    async fn fetch_referrers(&self, cached: &Cached, digest: &Digest) -> Result<Fetched, Problem> {
+    async fn fetch_referrers(&self, cached: &Cached, digest: &Digest) -> Result<Fetched, UpstreamError> {
         let answer = match self.request(Method::GET, cached, &format!("referrers/{digest}")).await {
             // Registries without this endpoint have the list under a tag («Referrers Tag Schema»).
             Err(problem) if problem.is_missing() => {
@@ -218,7 +218,8 @@ impl Fetcher {
             }
             answer => answer?,
         };
-        let body = read(answer, REFERRERS_BYTES).await.map_err(|error| Problem::unavailable(error.to_string()))?;
+        let body =
+            read(answer, REFERRERS_BYTES).await.map_err(|error| UpstreamError::unavailable(error.to_string()))?;
         let Referrers { manifests } = serde_json::from_slice(&body).unwrap_or_default();
         let mut fetched = Ok(Fetched::default());
         for referrer in manifests.into_iter().take(REFERRERS_MAX) {
@@ -231,13 +232,13 @@ impl Fetcher {
     }
 
     /// Asks the node that fetches this manifest, or fetches it here.
-    async fn ask(&self, cached: &Cached, reference: &Reference, key: &str) -> Result<Fetched, Problem> {
+    async fn ask(&self, cached: &Cached, reference: &Reference, key: &str) -> Result<Fetched, UpstreamError> {
         let order = match reference {
             Reference::Digest(digest) => *digest,
             Reference::Tag(_) => Digest::of(Algorithm::Sha256, key.as_bytes()),
         };
         let path = format!("/upstream/manifests/{}?repository={}", text(reference), cached.repository);
-        let mut found = Err(Problem::unavailable("no node can fetch it"));
+        let mut found = Err(UpstreamError::unavailable("no node can fetch it"));
         for node in self.nodes_for(order.as_bytes()) {
             found = match &node {
                 None => self.fetch_once(cached, reference).await,
@@ -247,7 +248,7 @@ impl Fetcher {
                     answer
                         .map_err(|problem| problem.to_string())
                         .and_then(|answer| answer.map_err(|error| error.to_string()))
-                        .unwrap_or_else(|reason| Err(Problem::of_node(reason)))
+                        .unwrap_or_else(|reason| Err(UpstreamError::of_node(reason)))
                 }
             };
             match &found {
@@ -266,7 +267,7 @@ impl Fetcher {
     }
 
     /// Fetches a manifest, unless it is already being fetched. Then waits for that.
-    pub(super) async fn fetch_once(&self, cached: &Cached, reference: &Reference) -> Result<Fetched, Problem> {
+    pub(super) async fn fetch_once(&self, cached: &Cached, reference: &Reference) -> Result<Fetched, UpstreamError> {
         let (fetcher, of, reference) = (self.clone(), cached.clone(), reference.clone());
         let key = format!("{FETCH}{}:{}", cached.repository, text(&reference));
         self.once(cached, key, async move { fetcher.fetch_or_stale(&of, &reference).await }).await
@@ -277,7 +278,7 @@ impl Fetcher {
         &self,
         cached: &Cached,
         key: String,
-        work: impl Future<Output = Result<Fetched, Problem>> + Send + 'static,
+        work: impl Future<Output = Result<Fetched, UpstreamError>> + Send + 'static,
     ) -> Asked {
         let mut asked = self.0.manifests.asked.lock();
         if let Some((_, running)) = asked.get(&key) {
@@ -288,8 +289,10 @@ impl Fetcher {
         let counted = || asked.iter().filter(|(key, _)| !key.starts_with(FETCH));
         let of_upstream = counted().filter(|(_, (other, _))| **other == *registry).count();
         if !key.starts_with(FETCH) && (counted().count() >= ASKED_MAX || of_upstream >= ASKED_EACH) {
-            let busy =
-                Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many images are being looked up; try again later");
+            let busy = UpstreamError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too many images are being looked up; try again later",
+            );
             return future::ready(Err(busy)).boxed().shared();
         }
         let (inner, name) = (Arc::clone(&self.0), key.clone());
@@ -298,7 +301,7 @@ impl Fetcher {
             inner.manifests.asked.lock().remove(&name);
             found
         });
-        let stopped = || Err(Problem::unavailable("the request was interrupted; try again"));
+        let stopped = || Err(UpstreamError::unavailable("the request was interrupted; try again"));
         let running = running.map(move |found| found.unwrap_or_else(|_| stopped())).boxed().shared();
         asked.insert(key, (registry.into(), running.clone()));
         running
@@ -309,7 +312,7 @@ impl Fetcher {
         self.0.manifests.used.get(&(repository.clone(), *digest)).unwrap_or_default()
     }
 
-    async fn fetch_or_stale(&self, cached: &Cached, reference: &Reference) -> Result<Fetched, Problem> {
+    async fn fetch_or_stale(&self, cached: &Cached, reference: &Reference) -> Result<Fetched, UpstreamError> {
         let registry = self.0.oci.consensus.registry();
         let current = match reference {
             Reference::Tag(tag) => registry.tag(&cached.repository, tag)?.map(|record| record.digest),
@@ -328,7 +331,12 @@ impl Fetcher {
         }
     }
 
-    async fn fetch(&self, cached: &Cached, reference: &Reference, current: Option<Digest>) -> Result<Fetched, Problem> {
+    async fn fetch(
+        &self,
+        cached: &Cached,
+        reference: &Reference,
+        current: Option<Digest>,
+    ) -> Result<Fetched, UpstreamError> {
         let what = format!("manifests/{}", text(reference));
         let digest_in = |headers: &HeaderMap| -> Option<Digest> {
             headers.get(DOCKER_CONTENT_DIGEST.as_str())?.to_str().ok()?.parse().ok()
@@ -352,7 +360,7 @@ impl Fetcher {
         };
         let wrong = |reason: &str| {
             let message = format!("{} sent a manifest that {reason}", cached.upstream.registry());
-            Problem::new(StatusCode::BAD_GATEWAY, message)
+            UpstreamError::new(StatusCode::BAD_GATEWAY, message)
         };
         let limit = usize::try_from(self.0.oci.config.max_manifest_size.as_u64()).unwrap_or(usize::MAX);
         let body = read(answer, limit).await.map_err(|error| wrong(&format!("cannot be read: {error:#}")))?;
@@ -384,7 +392,7 @@ impl Fetcher {
                 return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
             }
             let (media_type, body) = (media_type.clone(), body.clone().into());
-            manifests::keep(oci, &cached.repository, tag, digest, media_type, body, Origin::Upstream).await
+            manifests::store(oci, &cached.repository, tag, digest, media_type, body, Origin::Upstream).await
         };
         match actor::on_behalf_of(cached.actor(), kept).await {
             Ok(()) => Ok(Fetched::default()),
@@ -393,7 +401,7 @@ impl Fetcher {
             // A client must not get a version of the tag that the next one will not get.
             Err(error) if current.is_some() => {
                 let message = format!("cannot store its new version: {}", error.message());
-                Err(Problem::new(StatusCode::CONFLICT, message))
+                Err(UpstreamError::new(StatusCode::CONFLICT, message))
             }
             Err(error) if error.status_code().is_client_error() && error.status_code() != StatusCode::FORBIDDEN => {
                 Err(wrong(&format!("is not valid: {}", error.message())))

@@ -12,7 +12,7 @@ pub(crate) mod client;
 mod eviction;
 mod manifests;
 pub(crate) mod metrics;
-mod serve;
+pub(crate) mod serve;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use actix_web::http::header::{HeaderValue, RETRY_AFTER, WARNING};
 use actix_web::http::{Method, StatusCode};
-use actix_web::web::{Data, Payload};
+use actix_web::web::Payload;
 use actix_web::{FromRequest as _, HttpRequest, HttpResponse, ResponseError as _};
 use flotilla_raft::{Member, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
@@ -39,7 +39,6 @@ use client::Client;
 use eviction::Full;
 use manifests::Manifests;
 use metrics::Metrics;
-pub(crate) use serve::configure_peer;
 
 /// How long another node may take to begin its response, because it may have to ask the upstream first.
 const PEER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,10 +51,10 @@ const EVICTED_MAX: usize = 3;
 
 /// Fetches what clients pull from the repositories of upstreams. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Fetcher(Arc<Inner>);
+pub(crate) struct Fetcher(Arc<FetcherInner>);
 
-struct Inner {
-    oci: Data<Oci>,
+struct FetcherInner {
+    oci: Arc<Oci>,
     upkeep: Upkeep,
     /// Held while images are evicted, so that this happens only once at a time.
     full: tokio::sync::Mutex<Full>,
@@ -86,7 +85,7 @@ impl Cached {
 /// Why an upstream does not provide something. Nodes send this to each other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Problem {
+pub(crate) struct UpstreamError {
     /// The status for the client.
     status: u16,
     message: String,
@@ -97,7 +96,7 @@ pub(crate) struct Problem {
     is_of_node: bool,
 }
 
-impl Problem {
+impl UpstreamError {
     fn new(status: impl Into<u16>, message: impl Into<String>) -> Self {
         Self { status: status.into(), message: message.into(), retry_after: None, is_of_node: false }
     }
@@ -147,21 +146,21 @@ impl Problem {
     }
 }
 
-impl From<HttpError> for Problem {
+impl From<HttpError> for UpstreamError {
     fn from(error: HttpError) -> Self {
         Self::of_node(error.message())
     }
 }
 
-impl From<StorageError> for Problem {
+impl From<StorageError> for UpstreamError {
     fn from(error: StorageError) -> Self {
         HttpError::from(error).into()
     }
 }
 
-impl From<Problem> for HttpError {
-    fn from(problem: Problem) -> Self {
-        let Problem { status, message, retry_after, .. } = problem;
+impl From<UpstreamError> for HttpError {
+    fn from(problem: UpstreamError) -> Self {
+        let UpstreamError { status, message, retry_after, .. } = problem;
         let retry_after = retry_after.and_then(|value| HeaderValue::try_from(value).ok());
         let error = match status {
             403 => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
@@ -179,8 +178,8 @@ impl From<Problem> for HttpError {
 }
 
 impl Fetcher {
-    pub(crate) fn new(oci: Data<Oci>, upkeep: Upkeep) -> Self {
-        Self(Arc::new(Inner {
+    pub(crate) fn new(oci: Arc<Oci>, upkeep: Upkeep) -> Self {
+        Self(Arc::new(FetcherInner {
             oci,
             upkeep,
             full: tokio::sync::Mutex::default(),
@@ -227,7 +226,7 @@ impl Fetcher {
     }
 
     /// The client for the upstreams in force.
-    fn client(&self) -> Result<Arc<Client>, Problem> {
+    fn client(&self) -> Result<Arc<Client>, UpstreamError> {
         let upstreams = self.0.upstreams.all(self.0.oci.consensus.registry())?;
         let mut known = self.0.client.lock();
         if let Some(client) = known.as_ref().filter(|known| Arc::ptr_eq(&known.upstreams, &upstreams)) {

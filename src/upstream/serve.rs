@@ -15,23 +15,16 @@ pub(super) const SIZE_HEADER: &str = "flotilla-size";
 /// The response header of a blob that is not stored.
 pub(super) const PASSED_ON_HEADER: &str = "flotilla-passed-on";
 
-/// Registers the routes. The app's data must contain the [`Fetcher`].
-pub(crate) fn configure_peer(services: &mut web::ServiceConfig) {
-    services
-        .route("/peer/v1/upstream/manifests/{reference}", web::get().to(manifest))
-        .route("/peer/v1/upstream/blobs/{digest}", web::get().to(blob));
-}
-
 #[derive(Deserialize)]
-struct Wanted {
+pub(crate) struct FetchQuery {
     repository: String,
     /// Where to begin.
     #[serde(default)]
     offset: u64,
 }
 
-/// Responds with a manifest or the upstream's [`Problem`](super::Problem).
-async fn manifest(fetcher: web::Data<Fetcher>, path: web::Path<String>, query: web::Query<Wanted>) -> HttpResponse {
+/// Responds with a manifest or the upstream's [`UpstreamError`](super::UpstreamError).
+pub(crate) async fn manifest(fetcher: Fetcher, path: web::Path<String>, query: web::Query<FetchQuery>) -> HttpResponse {
     let (Ok(reference), Ok(repository)) = (Reference::parse(&path), query.repository.parse::<RepositoryName>()) else {
         return HttpResponse::BadRequest().finish();
     };
@@ -43,8 +36,8 @@ async fn manifest(fetcher: web::Data<Fetcher>, path: web::Path<String>, query: w
 }
 
 /// Streams a blob while it arrives. 409 if this node itself reads it from another one, 422 with the upstream's
-/// [`Problem`](super::Problem).
-async fn blob(fetcher: web::Data<Fetcher>, path: web::Path<String>, query: web::Query<Wanted>) -> HttpResponse {
+/// [`UpstreamError`](super::UpstreamError).
+pub(crate) async fn blob(fetcher: Fetcher, path: web::Path<String>, query: web::Query<FetchQuery>) -> HttpResponse {
     let (Ok(digest), Ok(repository)) = (path.parse::<Digest>(), query.repository.parse::<RepositoryName>()) else {
         return HttpResponse::BadRequest().finish();
     };

@@ -69,33 +69,80 @@ fn each_engine_is_where_the_layout_says() -> Result<()> {
     Ok(())
 }
 
-/// Each module of a crate, a file or a folder at the top, can be understood with what lies below it: none uses another
-/// one that uses it.
+/// The path of a module within its crate.
+type Module = Vec<String>;
+
+/// The code of each module of a crate, without its tests.
+fn modules(folder: &str) -> Result<BTreeMap<Module, String>> {
+    let (src, mut found) = (root().join(folder), BTreeMap::new());
+    for file in sources(&src)? {
+        let path = file.strip_prefix(&src)?.with_extension("");
+        let module: Module = path.iter().map(|part| part.display().to_string()).filter(|part| part != "mod").collect();
+        if !module.iter().any(|part| part.ends_with("tests")) {
+            let text = fs::read_to_string(&file)?;
+            found.insert(module, text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().to_owned());
+        }
+    }
+    Ok(found)
+}
+
+/// The modules that are part of a circle among those of one folder, or use such a module.
+fn circles(modules: &BTreeMap<Module, String>) -> BTreeMap<Module, BTreeSet<Module>> {
+    let mut uses: BTreeMap<Module, BTreeSet<Module>> = modules.keys().map(|key| (key.clone(), [].into())).collect();
+    for (module, code) in modules {
+        for (keyword, base) in [("crate::", &module[..0]), ("super::", &module[..module.len() - 1])] {
+            for path in paths_after(keyword, code) {
+                let used: Module = base.iter().cloned().chain(path.split("::").map(str::to_owned)).collect();
+                let Some(fork) = module.iter().zip(&used).position(|(one, other)| one != other) else { continue };
+                if modules.contains_key(&used[..=fork]) {
+                    uses.entry(module[..=fork].to_vec()).or_default().insert(used[..=fork].to_vec());
+                }
+            }
+        }
+    }
+    // From below: whatever uses only what is taken away is taken away too, and circles remain.
+    while let Some(lowest) = uses.iter().find_map(|(module, used)| used.is_empty().then(|| module.clone())) {
+        uses.remove(&lowest);
+        uses.values_mut().for_each(|used| used.retain(|name| *name != lowest));
+    }
+    uses
+}
+
+/// Each file or folder can be understood with what lies below it: none uses a neighbour that uses it.
 #[test]
 fn modules_form_no_circle() -> Result<()> {
     for folder in ["src", "raft/src", "storage/src"] {
-        let src = root().join(folder);
-        let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for file in sources(&src)? {
-            let path = file.strip_prefix(&src)?.with_extension("");
-            let top = path.iter().next().context("a path has a first part")?.to_string_lossy().into_owned();
-            let is_test = path.iter().any(|part| part.to_string_lossy().ends_with("tests"));
-            if !is_test && !["lib", "main"].contains(&top.as_str()) {
-                let text = fs::read_to_string(&file)?;
-                let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-                let used = crate_paths(code).into_iter().filter_map(|path| path.split("::").next().map(str::to_owned));
-                uses.entry(top).or_default().extend(used);
+        let found = circles(&modules(folder)?);
+        ensure!(found.is_empty(), "modules of {folder} that use each other: {found:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_circle_inside_a_folder_is_found() {
+    let file = |name: &str, code: &str| (vec!["oci".to_owned(), name.to_owned()], code.to_owned());
+    let files = [file("a", "use super::{b, c};"), file("b", "use crate::oci::a::A;"), file("c", "use super::Oci;")];
+    assert_eq!(circles(&files.into()).len(), 2);
+}
+
+#[test]
+fn no_name_stands_for_five_types() -> Result<()> {
+    let mut types = BTreeMap::<String, Vec<String>>::new();
+    for folder in ["src", "raft/src", "storage/src", "chaos-tests/src", "benches/src"] {
+        for (module, code) in modules(folder)? {
+            for line in code.lines() {
+                let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
+                if let (Some("struct" | "enum" | "type" | "trait"), Some(name)) =
+                    (words.next(), words.next().and_then(first_path))
+                {
+                    types.entry(name).or_default().push(format!("{folder}/{}", module.join("/")));
+                }
             }
         }
-        let modules: BTreeSet<String> = uses.keys().cloned().collect();
-        uses.iter_mut().for_each(|(module, used)| used.retain(|name| name != module && modules.contains(name)));
-        // From below: whatever uses only what is taken away is taken away too, and circles remain.
-        while let Some(lowest) = uses.iter().find_map(|(module, used)| used.is_empty().then(|| module.clone())) {
-            uses.remove(&lowest);
-            uses.values_mut().for_each(|used| used.retain(|name| *name != lowest));
-        }
-        ensure!(uses.is_empty(), "modules of {folder} that use each other: {uses:#?}");
     }
+    ensure!(types.contains_key("Consensus"), "no types were found");
+    types.retain(|_, places| places.len() >= 5);
+    ensure!(types.is_empty(), "name these types for what they are: {types:?}");
     Ok(())
 }
 
@@ -112,12 +159,12 @@ fn sources(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// What stands behind each `crate::` outside comments, one entry per item of a group.
-fn crate_paths(text: &str) -> Vec<String> {
+/// What stands behind each `keyword` outside comments, one entry per item of a group.
+fn paths_after(keyword: &str, text: &str) -> Vec<String> {
     let code: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect();
     let code = code.join("\n");
     let mut found = Vec::new();
-    for (start, keyword) in code.match_indices("crate::") {
+    for (start, _) in code.match_indices(keyword) {
         let before = code[..start].chars().next_back();
         if before.is_some_and(|letter| letter.is_alphanumeric() || letter == '_') {
             continue;
@@ -160,5 +207,5 @@ fn first_path(text: &str) -> Option<String> {
 fn paths_are_found_alone_in_groups_and_inline_but_not_in_comments() {
     let text =
         "use crate::oci::x; // crate::no::no\nuse crate::{auth::A, cluster::{b, c}, node};\nlet x = crate::ui::y();";
-    assert_eq!(crate_paths(text), ["oci::x", "auth::A", "cluster", "node", "ui::y"]);
+    assert_eq!(paths_after("crate::", text), ["oci::x", "auth::A", "cluster", "node", "ui::y"]);
 }

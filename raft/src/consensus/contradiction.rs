@@ -10,7 +10,7 @@ use crate::consensus::Consensus;
 use crate::network::Call;
 
 /// A rolling upgrade must not reach the next node before a mistake of the new release stops the first one.
-const COMPARED_EACH: Duration = Duration::from_secs(2);
+pub(super) const COMPARED_EACH: Duration = Duration::from_secs(2);
 
 /// How long another node may take to answer.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -31,31 +31,28 @@ fn contradiction(own: &[(u64, u64)], others: &[Vec<(u64, u64)>], voters: usize) 
 }
 
 impl Consensus {
-    /// Compares the state of this node with those of the others until it stops.
-    pub(crate) async fn compare_states(self) {
-        let mut ticks = tokio::time::interval(COMPARED_EACH);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        while !self.has_ended() {
-            ticks.tick().await;
-            let members = self.members();
-            let voters = members.iter().filter(|member| member.voter);
-            let others = voters.clone().filter(|voter| voter.id != self.node_id());
-            let asked = others.map(|other| {
-                self.client().call(&other.record.peer_address, Some(other.id), Call::Checksums, &(), LIMIT)
-            });
-            // A release with other checksums, or without any, refuses the call.
-            let answers: Vec<Vec<(u64, u64)>> = join_all(asked).await.into_iter().flatten().collect();
-            match contradiction(&self.checksums(), &answers, voters.count()) {
-                Some((index, true)) => self.stop_because(format!(
-                    "the state of this node is wrong: at revision {index}, most nodes have another one. Copy it from them: \
+    /// Compares the state of this node with those of the others.
+    pub(crate) async fn compare_states(self) -> Result<(), String> {
+        let members = self.members();
+        let voters = members.iter().filter(|member| member.voter);
+        let others = voters.clone().filter(|voter| voter.id != self.node_id());
+        let asked = others
+            .map(|other| self.client().call(&other.record.peer_address, Some(other.id), Call::Checksums, &(), LIMIT));
+        // A release with other checksums, or without any, refuses the call.
+        let answers: Vec<Vec<(u64, u64)>> = join_all(asked).await.into_iter().flatten().collect();
+        match contradiction(&self.checksums(), &answers, voters.count()) {
+            Some((index, true)) => self.stop_because(format!(
+                "the state of this node is wrong: at revision {index}, most nodes have another one. Copy it from them: \
                      flotilla node rebuild"
-                )),
-                Some((index, false)) => {
-                    tracing::error!(index, "the nodes have different states, and no majority agrees on one");
-                }
-                None => {}
+            )),
+            Some((index, false)) => {
+                return Err(format!(
+                    "the nodes have different states at revision {index}, and no majority agrees on one"
+                ));
             }
+            None => {}
         }
+        Ok(())
     }
 }
 

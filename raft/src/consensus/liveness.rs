@@ -16,8 +16,9 @@ use tokio::sync::watch;
 
 use super::recognition;
 use crate::member::{Member, NodeId};
-use crate::network::{Call, CallError, Confirmed, PeerClient, Pong};
+use crate::network::{Call, CallError, Confirmed, Pong, RaftClient};
 use crate::state_store::Progress;
+use crate::tasks::Task;
 
 /// The interval between pings to the same member.
 const PING_EACH: Duration = Duration::from_millis(250);
@@ -38,14 +39,14 @@ pub(crate) const CLOCK_MAX_MS: u64 = 5000;
 /// What this node knows about the other members.
 #[derive(Clone)]
 pub(crate) struct Liveness {
-    shared: Arc<Shared>,
+    shared: Arc<LivenessState>,
 }
 
-struct Shared {
+struct LivenessState {
     own_id: NodeId,
     confirmed: Confirmed,
     started: Instant,
-    seen: Mutex<BTreeMap<NodeId, Seen>>,
+    seen: Mutex<BTreeMap<NodeId, Contact>>,
     quorum: watch::Sender<bool>,
     /// When a majority last answered.
     quorum_at: Mutex<Instant>,
@@ -54,7 +55,7 @@ struct Shared {
 }
 
 #[derive(Clone, Default)]
-struct Seen {
+struct Contact {
     at: Option<Instant>,
     /// Its last answer, and when that arrived.
     pong: Option<(Pong, Instant)>,
@@ -64,7 +65,7 @@ struct Seen {
     version: Option<(String, Instant)>,
 }
 
-impl Seen {
+impl Contact {
     /// The approximate time on its clock now, in milliseconds since the Unix epoch.
     fn clock_ms(&self) -> Option<u64> {
         let (pong, at) = self.pong.as_ref()?;
@@ -86,7 +87,7 @@ pub(crate) fn now_ms() -> u64 {
 impl Liveness {
     pub(crate) fn new(own_id: NodeId, confirmed: Confirmed) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(LivenessState {
                 own_id,
                 confirmed,
                 started: Instant::now(),
@@ -162,7 +163,7 @@ impl Liveness {
     /// Whether this node's clock is close to those of a majority of the voters.
     pub(crate) fn clock_agrees(&self, members: &[Member]) -> bool {
         let seen = self.shared.seen.lock();
-        let off_ms = |voter: &Member| seen.get(&voter.id).and_then(Seen::clock_off_ms);
+        let off_ms = |voter: &Member| seen.get(&voter.id).and_then(Contact::clock_off_ms);
         let agrees = |voter: &Member| {
             voter.id == self.shared.own_id || off_ms(voter).is_some_and(|off_ms| off_ms <= CLOCK_MAX_MS)
         };
@@ -180,7 +181,7 @@ impl Liveness {
         let mut clocks: Vec<u64> = voters
             .filter_map(|voter| match voter.id == self.shared.own_id {
                 true => Some(own_ms),
-                false => seen.get(&voter.id).and_then(Seen::clock_ms),
+                false => seen.get(&voter.id).and_then(Contact::clock_ms),
             })
             .collect();
         clocks.sort_unstable();
@@ -193,7 +194,7 @@ impl Liveness {
 
     /// The approximate difference between the clock of a reachable node and ours, in milliseconds.
     pub(crate) fn clock_off_ms(&self, id: NodeId) -> Option<u64> {
-        self.reachable(id).then(|| self.shared.seen.lock().get(&id).and_then(Seen::clock_off_ms)).flatten()
+        self.reachable(id).then(|| self.shared.seen.lock().get(&id).and_then(Contact::clock_off_ms)).flatten()
     }
 
     fn heard(&self, id: NodeId, answer: Result<Pong, CallError>, own_index: u64) {
@@ -212,7 +213,7 @@ impl Liveness {
                 }
                 let version = entry.version.take().filter(|(version, _)| *version == pong.version);
                 let version = version.or_else(|| Some((pong.version.clone(), now)));
-                *entry = Seen { at: Some(now), pong: Some((pong, now)), removed_since, version };
+                *entry = Contact { at: Some(now), pong: Some((pong, now)), removed_since, version };
             }
             // The node refuses connections, so it need not time out first.
             Err(CallError::Unreachable(_)) => entry.at = None,
@@ -239,13 +240,14 @@ impl Liveness {
     }
 
     /// Pings the members until the node stops: then the state machine's progress ends.
-    pub(crate) async fn run(self, client: PeerClient, progress: watch::Receiver<Progress>) {
+    pub(crate) async fn run(self, client: RaftClient, progress: watch::Receiver<Progress>, task: Task) {
         let mut ticks = tokio::time::interval(PING_EACH);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let in_flight: Arc<Mutex<BTreeMap<NodeId, ()>>> = Arc::default();
         let own_id = self.shared.own_id;
         while progress.has_changed().is_ok() {
             ticks.tick().await;
+            task.succeeded();
             let members = progress.borrow().members.clone();
             for member in members.iter() {
                 if in_flight.lock().insert(member.id, ()).is_some() {

@@ -16,7 +16,8 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::consensus::Consensus;
 use crate::member::NodeId;
-use crate::network::{Call, LogReport, PeerClient};
+use crate::network::{Call, LogReport, RaftClient};
+use crate::tasks::Task;
 
 /// How often a node reports how far it has confirmed the log.
 const REPORTED_EACH: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ const REPORTED_EACH: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_millis(500);
 
 /// Reports to the other members, and returns how far this node had confirmed the log, as far as they remember.
-async fn report(client: &PeerClient, others: &[(NodeId, String)], report: LogReport) -> u64 {
+async fn report(client: &RaftClient, others: &[(NodeId, String)], report: LogReport) -> u64 {
     let asked =
         others.iter().map(|(id, address)| client.call::<_, u64>(address, Some(*id), Call::LogReport, &report, LIMIT));
     // Releases before 0.12 refuse this call.
@@ -45,7 +46,7 @@ fn reason(last: u64, known: u64) -> String {
 /// # Errors
 /// Why it must not take part, and what the operator can do.
 pub(crate) async fn check(
-    client: &PeerClient,
+    client: &RaftClient,
     id: NodeId,
     others: &[(NodeId, String)],
     last: u64,
@@ -102,7 +103,7 @@ impl Consensus {
     }
 
     /// Keeps the other members informed until this node stops. Stops it if they remember more than it has.
-    pub(crate) async fn watch_log(self) {
+    pub(crate) async fn watch_log(self, task: Task) {
         let mut ticks = tokio::time::interval(REPORTED_EACH);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -114,6 +115,7 @@ impl Consensus {
             // Asked only now, because the log may have grown since the report.
             let last = self.raft().with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index)).await;
             let Ok(last) = last else { return };
+            task.succeeded();
             if known > last {
                 self.inner.confirmed.set_lost(self.node_id(), true);
                 self.report_log().await;

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::consensus::{Consensus, Options};
 use crate::member::{NodeId, NodeRecord};
-use crate::network::{Call, Identity, PeerClient, Pong};
+use crate::network::{Call, Identity, Pong, RaftClient};
 
 /// How long another node may take to answer. If all nodes start together, none answers, and each waits this long.
 const LIMIT: Duration = Duration::from_millis(500);
@@ -50,7 +50,7 @@ fn judge(own: Uuid, answers: &[Option<Uuid>]) -> Verdict {
     }
 }
 
-async fn ask_peers(options: &Options, client: &PeerClient, own: Uuid) -> Verdict {
+async fn ask_peers(options: &Options, client: &RaftClient, own: Uuid) -> Verdict {
     let peers = options.peers.iter().filter(|peer| **peer != options.record.peer_address);
     let asked = peers.map(|peer| client.call::<_, Identity>(peer, None, Call::Identity, &(), LIMIT));
     // Nodes of the cluster from which this one was recovered have no say.
@@ -76,7 +76,7 @@ pub(crate) fn twin(own_id: NodeId, address: &str, pong: &Pong) -> Option<String>
 /// Why it must not take part, and what the operator can do.
 pub(crate) async fn check(
     options: &Options,
-    client: &PeerClient,
+    client: &RaftClient,
     cluster: Option<Uuid>,
     own: Option<&NodeRecord>,
 ) -> Result<(), String> {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::LAG_MAX;
 use super::removal::Removal;
-use super::voters::LAG_MAX;
 use crate::consensus::Consensus;
 use crate::member::{Member, NodeId};
 use crate::network::RemoveReply;

@@ -6,6 +6,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::Consensus;
 use crate::network::COPY_SILENCE_MAX;
+use crate::tasks::Task;
 
 /// A snapshot is built once the log has grown by this many bytes, however few entries these are.
 const SNAPSHOT_EACH_BYTES: u64 = 64 << 20;
@@ -16,7 +17,7 @@ const LOG_MAX_BYTES: u64 = 256 << 20;
 
 impl Consensus {
     /// Builds a snapshot when the log has grown enough since the last one.
-    pub(super) async fn build_snapshots(self) {
+    pub(super) async fn build_snapshots(self, task: Task) {
         let (mut last_bytes, mut last_snapshot) = (0, 0);
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {
@@ -28,6 +29,7 @@ impl Consensus {
             if metrics.running_state.is_err() {
                 return;
             }
+            task.succeeded();
             let snapshot = metrics.snapshot.map_or(0, |log_id| log_id.index);
             let applied = metrics.last_applied.map_or(0, |log_id| log_id.index);
             let bytes = self.inner.log.size_bytes();

@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
+use super::LAG_MAX;
 use super::replacement::Lost;
 use crate::consensus::Consensus;
 use crate::member::{Member, NodeId};
 use crate::network::{BlobCounts, Pong};
+use crate::tasks::Task;
 
 /// How often the leader checks the voters.
 const LOOK_EACH: Duration = Duration::from_secs(1);
@@ -21,10 +23,6 @@ const KEPT_UP_FOR: Duration = Duration::from_secs(10);
 
 /// How often a leader that should not lead tries to hand over.
 const HAND_OVER_EACH: Duration = Duration::from_secs(10);
-
-/// The largest lag, in log entries, with which a node still keeps up. Also the number of blobs that it may lack after
-/// it once had all of them.
-pub(crate) const LAG_MAX: u64 = 1000;
 
 /// An even number of voters is only reduced if it is higher than this: if two became one, an acknowledged write could be
 /// on a single disk.
@@ -135,7 +133,7 @@ impl Consensus {
     }
 
     /// Keeps the set of voters right while this node leads. Runs until the node stops.
-    pub(crate) async fn keep_voters(self, voters_max: usize) {
+    pub(crate) async fn keep_voters(self, task: Task) {
         let mut kept_up: BTreeMap<NodeId, Instant> = BTreeMap::new();
         let (mut lost, mut handed_over) = (Lost::default(), None);
         let mut ticks = tokio::time::interval(LOOK_EACH);
@@ -149,6 +147,7 @@ impl Consensus {
             if self.leader() != Some(self.node_id()) || !self.quorum_reachable() {
                 kept_up.clear();
                 lost.clear();
+                task.succeeded();
                 continue;
             }
             if let Some(reason) = self.should_not_lead().filter(|_| may_hand_over(handed_over)) {
@@ -159,9 +158,7 @@ impl Consensus {
             }
             self.replace_lost(&mut lost).await;
             self.upgrade_if_stable().await;
-            if let Err(problem) = self.look_at_voters(&mut kept_up, voters_max).await {
-                tracing::warn!(error = %problem, "changing the voters failed; retrying");
-            }
+            task.report(self.look_at_voters(&mut kept_up, self.options().voters_max).await);
         }
     }
 

@@ -84,12 +84,12 @@ pub fn peer_url(address: &str, path: impl fmt::Display) -> String {
 
 /// Calls other nodes. Cheap to clone. Keeps connections open.
 #[derive(Clone)]
-pub struct PeerClient {
+pub struct RaftClient {
     client: reqwest::Client,
     dialer: Dialer,
 }
 
-impl PeerClient {
+impl RaftClient {
     /// A client with its own connection pool.
     ///
     /// # Errors

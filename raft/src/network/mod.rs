@@ -10,7 +10,7 @@ use flotilla_storage::format::RELEASE;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use client::{CallError, Dialer, PeerClient, peer_url};
+pub use client::{CallError, Dialer, RaftClient, peer_url};
 pub(crate) use confirmed::Confirmed;
 pub(crate) use snapshot_copy::{COPY_SILENCE_MAX, CopyReply};
 pub(crate) use transport::Network;

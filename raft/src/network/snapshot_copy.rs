@@ -14,7 +14,7 @@ use openraft::raft::SnapshotResponse;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Call, CallError, PeerClient, Pong};
+use super::{Call, CallError, Pong, RaftClient};
 use crate::member::{NodeId, NodeRecord};
 use crate::types::{TypeConfig, Vote};
 use crate::wire::forms::VoteForm;
@@ -50,7 +50,7 @@ pub(crate) enum CopyReply {
 
 /// The leader's side of a copy to one node.
 pub(crate) struct Sender<'a> {
-    pub(crate) client: &'a PeerClient,
+    pub(crate) client: &'a RaftClient,
     pub(crate) record: &'a NodeRecord,
     pub(crate) to: NodeId,
 }

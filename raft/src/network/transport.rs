@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::snapshot_copy::Sender;
-use super::{Call, CallError, Confirmed, PeerClient};
+use super::{Call, CallError, Confirmed, RaftClient};
 use crate::member::{NodeId, NodeRecord};
 use crate::state_store::snapshot::{Copy, Snapshot};
 use crate::types::{TypeConfig, Vote};
@@ -30,14 +30,14 @@ const RETRY_EACH: Duration = Duration::from_millis(200);
 
 /// Creates connections for openraft.
 pub(crate) struct Network {
-    pub(crate) client: PeerClient,
+    pub(crate) client: RaftClient,
     pub(crate) counters: std::sync::Arc<crate::state_store::Counters>,
     pub(crate) confirmed: Confirmed,
 }
 
 /// The connection to one node.
 pub(crate) struct Connection {
-    client: PeerClient,
+    client: RaftClient,
     counters: std::sync::Arc<crate::state_store::Counters>,
     confirmed: Confirmed,
     target: NodeId,

@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, garbage, keys, repositories, sizes};
+use super::{Applied, State, keys, sizes, uses};
 use crate::command::{Body, Outcome, Refusal};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, LinkRecord};
@@ -16,7 +16,7 @@ pub(super) fn link(
     size: u64,
     body: &Body,
 ) -> Applied {
-    if let Some(refusal) = repositories::being_deleted(state, repository)? {
+    if let Some(refusal) = state.being_deleted(repository)? {
         return Ok(Err(refusal));
     }
     if let Some(refusal) = bytes_missing(state, digest, body)? {
@@ -28,7 +28,7 @@ pub(super) fn link(
     let mut blob = keep_body(state, digest, size, body)?;
     let inline = matches!(body, Body::Inline(_));
     put_link(state, repository, digest, &mut blob, inline)?;
-    garbage::put_blob(state, digest, blob, state.time_ms())?;
+    uses::put_blob(state, digest, blob, state.time_ms())?;
     Ok(Ok(Outcome::Done))
 }
 
@@ -39,7 +39,7 @@ pub(super) fn mount(
     from: Option<&RepositoryName>,
     digest: &Digest,
 ) -> Applied {
-    if let Some(refusal) = repositories::being_deleted(state, repository)? {
+    if let Some(refusal) = state.being_deleted(repository)? {
         return Ok(Err(refusal));
     }
     let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))?.filter(|blob| blob.links > 0) else {
@@ -96,11 +96,11 @@ pub(super) fn remove_link(
 ) -> Result<bool, StorageError> {
     let key = keys::link(repository, digest);
     let Some(link) = state.get::<LinkRecord>(&key)? else { return Ok(false) };
-    garbage::link_ends(state, repository, digest, &link)?;
+    uses::link_ends(state, repository, digest, &link)?;
     if let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))? {
         blob.links = blob.links.saturating_sub(1);
         sizes::end(state, &key, repository, &mut blob)?;
-        garbage::put_blob(state, digest, blob, since_ms)?;
+        uses::put_blob(state, digest, blob, since_ms)?;
     }
     state.delete(key);
     state.count(repository, -1, 0)?;
@@ -112,7 +112,7 @@ pub(super) fn bytes_missing(state: &State<'_>, digest: &Digest, body: &Body) -> 
     if !holders_remain(state, body) {
         return Ok(Some(Refusal::HoldersGone));
     }
-    Ok(garbage::promise_expired(state, digest, body)?.then_some(Refusal::PromiseExpired))
+    Ok(uses::promise_expired(state, digest, body)?.then_some(Refusal::PromiseExpired))
 }
 
 /// Whether enough of the nodes that promised the bytes are still members, and not draining.
@@ -132,7 +132,7 @@ pub(super) fn keep_body(
     size: u64,
     body: &Body,
 ) -> Result<BlobRecord, StorageError> {
-    let mut blob = garbage::take_blob(state, digest)?.unwrap_or_default();
+    let mut blob = uses::take_blob(state, digest)?.unwrap_or_default();
     blob.size = size;
     match body {
         Body::File { .. } if !blob.file => {
@@ -158,10 +158,10 @@ fn put_link(
     // If no repository holds the digest, neither does this one, so the lookup can be skipped.
     if blob.links > 0 && state.exists(&key)? {
         // `touch` only refuses if there is no link.
-        let _touched = garbage::touch(state, repository, digest)?;
+        let _touched = uses::touch(state, repository, digest)?;
         return Ok(false);
     }
-    let uses = garbage::link_begins(state, repository, digest)?;
+    let uses = uses::link_begins(state, repository, digest)?;
     let (revision, unused_since_ms) = (state.index(), state.time_ms());
     blob.links += 1;
     sizes::begin(state, &key, repository, blob)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::blobs::{bytes_missing, keep_body};
-use super::{Applied, State, blobs, garbage, history, keys, repositories, sizes, tags};
+use super::{Applied, State, blobs, history, keys, sizes, tags, uses};
 use crate::command::{Body, Collected, ManifestPut, Outcome, Refusal};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Changed, LinkRecord, ManifestRecord, Parents, Referrer};
@@ -17,7 +17,7 @@ pub(crate) const TAGS_MAX: usize = 1000;
 /// Stores a manifest if the repository holds its content, and points the tags at it (invariant I3). `is_fetched`: it came
 /// from another registry, so it can be fetched again, unless somebody pushes it as well.
 pub(super) fn put(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) -> Applied {
-    if let Some(refusal) = repositories::being_deleted(state, &put.repository)? {
+    if let Some(refusal) = state.being_deleted(&put.repository)? {
         return Ok(Err(refusal));
     }
     for tag in &put.tags {
@@ -48,14 +48,14 @@ pub(super) fn put(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) ->
         blob.manifests += 1;
         sizes::begin(state, &key, &put.repository, &mut blob)?;
     }
-    garbage::put_blob(state, &put.digest, blob, state.time_ms())?;
+    uses::put_blob(state, &put.digest, blob, state.time_ms())?;
     if is_new {
         let record = record(put, state);
         state.count(&put.repository, 0, 1)?;
-        garbage::begin_uses(state, &put.repository, &record)?;
-        count_children(state, &put.repository, &record, |parents| parents.present += 1)?;
+        uses::begin_uses(state, &put.repository, &record)?;
+        uses::count_children(state, &put.repository, &record, |parents| parents.present += 1)?;
         // Only now, so that the blobs that both versions name stay in use throughout.
-        garbage::drop_former(state, &put.repository, &put.digest)?;
+        uses::drop_former(state, &put.repository, &put.digest)?;
         state.put(key, &record)?;
         if let Some(subject) = &put.subject {
             state.put(keys::referrer(&put.repository, subject, &put.digest), &referrer(put))?;
@@ -147,7 +147,7 @@ pub(super) fn remove(
     if let Some(subject) = &record.subject {
         state.delete_long(keys::referrer(repository, subject, digest))?;
     }
-    count_children(state, repository, &record, |parents| parents.present = parents.present.saturating_sub(1))?;
+    uses::count_children(state, repository, &record, |parents| parents.present = parents.present.saturating_sub(1))?;
     let key = keys::manifest(repository, digest);
     if let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))?.filter(|blob| blob.holders.count > 0) {
         sizes::end(state, &key, repository, &mut blob)?;
@@ -162,7 +162,7 @@ pub(super) fn remove(
     }
     history::manifest_changed(state, Changed::ManifestDelete, repository, digest)?;
     state.count(repository, 0, -1)?;
-    garbage::manifest_ends(state, repository, digest, record)
+    uses::manifest_ends(state, repository, digest, record)
 }
 
 /// Removes manifests that have been untagged for long enough. A child is kept as long as its index, a referrer as long
@@ -192,26 +192,6 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
         }
     }
     Ok(Ok(Outcome::Collected(collected)))
-}
-
-/// Changes how many indexes have each manifest that an index names.
-pub(super) fn count_children(
-    state: &mut State<'_>,
-    repository: &RepositoryName,
-    index: &ManifestRecord,
-    change: impl Fn(&mut Parents),
-) -> Result<(), StorageError> {
-    let children: BTreeSet<_> = index.manifests.iter().chain(&index.either).collect();
-    for digest in children {
-        let key = keys::child(repository, digest);
-        let mut parents: Parents = state.get(&key)?.unwrap_or_default();
-        change(&mut parents);
-        match parents == Parents::default() {
-            true => state.delete(key),
-            false => state.put(key, &parents)?,
-        }
-    }
-    Ok(())
 }
 
 fn missing_content(state: &State<'_>, put: &ManifestPut) -> Result<Vec<Digest>, StorageError> {

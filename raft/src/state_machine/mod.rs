@@ -20,6 +20,7 @@ mod requests;
 mod sizes;
 mod state;
 mod tags;
+mod uses;
 
 #[cfg(test)]
 mod tests;
@@ -74,7 +75,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::RecordPulls(pulls) => pulls::record(state, pulls),
         Command::EvictManifest { repository, digest } => manifests::evict(state, repository, digest),
         Command::MoveTags(changes) => tags::change_all(state, changes),
-        Command::TouchBlob { repository, digest } => garbage::touch(state, repository, digest),
+        Command::TouchBlob { repository, digest } => uses::touch(state, repository, digest),
         Command::CollectUntagged { repository, digests } => manifests::collect_untagged(state, repository, digests),
         Command::PlaceNode { node, zone } => layout::place(state, *node, zone),
         Command::DrainNode { node, draining } => layout::drain(state, *node, *draining),

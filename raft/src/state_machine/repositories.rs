@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, blobs, garbage, history, keys, manifests, tags};
+use super::{Applied, State, blobs, history, keys, manifests, tags, uses};
 use crate::command::{Outcome, Refusal};
 use crate::names::{RepositoryName, Tag};
 use crate::records::ManifestRecord;
@@ -29,11 +29,6 @@ pub(super) fn delete(state: &mut State<'_>, repository: &RepositoryName) -> Appl
     Ok(Ok(Outcome::Done))
 }
 
-/// The refusal if the repository is being deleted.
-pub(super) fn being_deleted(state: &State<'_>, repository: &RepositoryName) -> Result<Option<Refusal>, StorageError> {
-    Ok(state.exists(&keys::deleting(repository))?.then_some(Refusal::RepositoryDeleting))
-}
-
 fn remove_some(state: &mut State<'_>, repository: &RepositoryName) -> Result<Result<(), Refusal>, StorageError> {
     let prefix = keys::tags(repository);
     let rows = state.scan_some(&prefix, None, REMOVED_MAX)?;
@@ -53,7 +48,7 @@ fn remove_some(state: &mut State<'_>, repository: &RepositoryName) -> Result<Res
         if state.is_full() || !history::forget_pairs(state, repository, &digest)? {
             return Ok(Ok(()));
         }
-        garbage::drop_former(state, repository, &digest)?;
+        uses::drop_former(state, repository, &digest)?;
     }
     if state.first_after(&keys::manifests(repository), None)?.is_none()
         && state.first_after(&keys::formers(repository), None)?.is_none()

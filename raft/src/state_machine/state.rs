@@ -295,6 +295,11 @@ impl<'a> State<'a> {
         Ok(if self.exists(&keys::repository(repository))? { what } else { Refusal::RepositoryUnknown })
     }
 
+    /// The refusal if the repository is being deleted.
+    pub(super) fn being_deleted(&self, repository: &RepositoryName) -> Result<Option<Refusal>, StorageError> {
+        Ok(self.exists(&keys::deleting(repository))?.then_some(Refusal::RepositoryDeleting))
+    }
+
     /// The current entry collects the file of this digest.
     pub(super) fn file_collected(&mut self, digest: Digest) {
         self.collected.push((self.index, digest));

@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, history, keys, repositories};
+use super::{Applied, State, history, keys};
 use crate::command::{Condition, Outcome, Refusal, TagChange};
 use crate::names::{RepositoryName, Tag};
 use crate::records::TagRecord;
@@ -171,7 +171,7 @@ pub(super) fn change_all(state: &mut State<'_>, changes: &[TagChange]) -> Applie
 fn refusal_of(state: &State<'_>, change: &TagChange) -> Result<Option<Refusal>, StorageError> {
     let TagChange { repository, tag, digest, condition } = change;
     if digest.is_some()
-        && let Some(refusal) = repositories::being_deleted(state, repository)?
+        && let Some(refusal) = state.being_deleted(repository)?
     {
         return Ok(Some(refusal));
     }

@@ -24,7 +24,7 @@ use crate::cli::api::{self, Failure, GaveUp, PATIENCE};
 use crate::documents::upstreams::{Upstream, registry_url};
 use crate::http::DOCKER_CONTENT_DIGEST;
 use crate::oci::manifest_document::is_index;
-use crate::upstream::Problem;
+use crate::upstream::UpstreamError;
 use crate::upstream::client::{self, Client, MANIFESTS, causes, read};
 use crate::upstream::metrics::Metrics;
 
@@ -162,7 +162,7 @@ impl OtherRegistry {
     pub(super) async fn has(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
         match self.ask(Method::HEAD, repository, digest).await {
             Ok(_) => Ok(true),
-            Err(error) if error.downcast_ref().is_some_and(Problem::is_missing) => Ok(false),
+            Err(error) if error.downcast_ref().is_some_and(UpstreamError::is_missing) => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -217,7 +217,7 @@ impl OtherRegistry {
                 .patiently(Some(repository), async || self.client.list(&self.upstream, Some(repository), &path).await);
             let page = match page.await {
                 // Registries before version 1.1 of the specification have no such list, but a tag for it.
-                Err(error) if all.is_empty() && error.downcast_ref().is_some_and(Problem::is_unsupported) => {
+                Err(error) if all.is_empty() && error.downcast_ref().is_some_and(UpstreamError::is_unsupported) => {
                     return Ok(all);
                 }
                 Err(error) if error.is::<GaveUp>() => return Err(error),
@@ -276,7 +276,7 @@ impl OtherRegistry {
         });
         match answer.await {
             Ok(answer) => Ok(Some(answer.bytes_stream().map_err(|error| std::io::Error::other(causes(error))).boxed())),
-            Err(error) if error.downcast_ref().is_some_and(Problem::is_missing) => Ok(None),
+            Err(error) if error.downcast_ref().is_some_and(UpstreamError::is_missing) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -287,7 +287,7 @@ impl OtherRegistry {
         if self.missing.check_end().is_err() {
             return true;
         }
-        let is_limit = error.downcast_ref().is_some_and(Problem::is_limit);
+        let is_limit = error.downcast_ref().is_some_and(UpstreamError::is_limit);
         if let Some(repository) = repository.filter(|_| !is_limit) {
             // `/v2/`, which every registry has.
             let base = self.client.list(&self.upstream, Some(repository), "").await;
@@ -303,7 +303,7 @@ impl OtherRegistry {
     async fn patiently(
         &self,
         repository: Option<&RepositoryName>,
-        mut request: impl AsyncFnMut() -> Result<Response, Problem>,
+        mut request: impl AsyncFnMut() -> Result<Response, UpstreamError>,
     ) -> anyhow::Result<Response> {
         self.missing.check_end()?;
         let mut failing_since = None;
@@ -344,7 +344,7 @@ impl fmt::Display for OtherRegistry {
     }
 }
 
-fn failure(problem: Problem) -> Failure {
+fn failure(problem: UpstreamError) -> Failure {
     match problem.is_temporary() {
         true if problem.retry_after().is_some_and(|pause| pause > PATIENCE) => {
             Failure::Final(anyhow!(problem).context(GaveUp::AtOnce))

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::cli::output::complain;
-use crate::peers;
+use crate::secret;
 
 const DEFAULT_NODES: u16 = 3;
 const DEFAULT_PORT: u16 = 5000;
@@ -70,7 +70,7 @@ impl Home {
         write_whole(&self.dir, MARKER, text.as_bytes())?;
         let secret = self.secret_file();
         if !secret.exists() {
-            durable_file::write_secret_atomically(&secret, peers::generate(&[])?.as_bytes())?;
+            durable_file::write_secret_atomically(&secret, secret::generate(&[])?.as_bytes())?;
         }
         Ok(())
     }

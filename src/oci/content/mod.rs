@@ -16,10 +16,10 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use uuid::Uuid;
 
-use ranges::Wanted;
+use ranges::RequestedRanges;
 
 use super::{DOCKER_CONTENT_DIGEST, Oci};
-use crate::blobs::{Blobs, ReadBlobError};
+use crate::blobs::{BlobError, Blobs};
 use crate::http::checked;
 use crate::http::error::HttpError;
 use crate::http::request;
@@ -82,17 +82,17 @@ pub(super) struct Content<'a> {
 }
 
 impl Content<'_> {
-    async fn load(&self, oci: &Oci) -> Result<Source, HttpError> {
+    async fn load(&self, oci: &Oci) -> Result<ContentSource, HttpError> {
         if let Some(body) = oci.hot.get(&self.digest) {
-            return Ok(Source::Memory(body));
+            return Ok(ContentSource::Memory(body));
         }
         let is_hot = self.hot && self.size <= HOT_BODY_MAX;
         if !self.inline && !is_hot {
-            return Ok(Source::File { blobs: oci.blobs.clone(), digest: self.digest, size: self.size });
+            return Ok(ContentSource::File { blobs: oci.blobs.clone(), digest: self.digest, size: self.size });
         }
         let body = self.read(oci).await?;
         oci.hot.put(self.digest, body.clone());
-        Ok(Source::Memory(body))
+        Ok(ContentSource::Memory(body))
     }
 
     /// All its bytes.
@@ -107,22 +107,22 @@ impl Content<'_> {
             body.extend_from_slice(&piece);
             future::ready(Ok(body))
         });
-        let body = body.await.map_err(|_| HttpError::from(ReadBlobError::Unreachable))?;
+        let body = body.await.map_err(|_| HttpError::from(BlobError::Unreachable))?;
         match body.len() as u64 == self.size {
             true => Ok(body.freeze()),
-            false => Err(ReadBlobError::Unreachable.into()),
+            false => Err(BlobError::Unreachable.into()),
         }
     }
 }
 
 /// Where the bytes are read from.
 #[derive(Clone)]
-enum Source {
+enum ContentSource {
     Memory(Bytes),
     File { blobs: Blobs, digest: Digest, size: u64 },
 }
 
-impl Source {
+impl ContentSource {
     /// Opens a range of the bytes, so that an error is found before the first byte of the response is sent.
     async fn open(&self, range: Range<u64>) -> Result<Pieces, HttpError> {
         match self {
@@ -157,13 +157,13 @@ fn is_known(request: &HttpRequest, digest: &Digest) -> bool {
 }
 
 /// The ranges to send. They are ignored if `If-Range` does not name this content, or is a date.
-fn wanted(request: &HttpRequest, content: &Content<'_>) -> Wanted {
-    let Some(range) = request::header(request, header::RANGE) else { return Wanted::Whole };
+fn wanted(request: &HttpRequest, content: &Content<'_>) -> RequestedRanges {
+    let Some(range) = request::header(request, header::RANGE) else { return RequestedRanges::Whole };
     let condition = request::header(request, header::IF_RANGE);
     // Ranges are only defined for GET.
     if request.method() != Method::GET || condition.is_some_and(|condition| condition.trim() != quoted(&content.digest))
     {
-        return Wanted::Whole;
+        return RequestedRanges::Whole;
     }
     ranges::parse(range, content.size)
 }
@@ -192,20 +192,20 @@ pub(super) async fn send(
         return Ok(answer.body(SizedStream::new(size, stream::empty::<io::Result<Bytes>>())));
     }
     let wanted = wanted(request, &content);
-    if wanted == Wanted::Unsatisfiable {
+    if wanted == RequestedRanges::Unsatisfiable {
         return Err(HttpError::range_not_satisfiable(size));
     }
     let source = content.load(oci).await?;
     match wanted {
-        Wanted::Parts(parts) => {
+        RequestedRanges::Parts(parts) => {
             answer.status(StatusCode::PARTIAL_CONTENT);
             match <[Range<u64>; 1]>::try_from(parts) {
                 Ok([part]) => single(answer, &source, part, size).await,
                 Err(parts) => multipart(answer, source, content, parts).await,
             }
         }
-        Wanted::Whole | Wanted::Unsatisfiable => match source {
-            Source::Memory(body) => Ok(answer.body(body)),
+        RequestedRanges::Whole | RequestedRanges::Unsatisfiable => match source {
+            ContentSource::Memory(body) => Ok(answer.body(body)),
             source => Ok(answer.body(SizedStream::new(size, source.open(0..size).await?))),
         },
     }
@@ -214,7 +214,7 @@ pub(super) async fn send(
 /// A 206 response with one part.
 async fn single(
     mut answer: HttpResponseBuilder,
-    source: &Source,
+    source: &ContentSource,
     part: Range<u64>,
     size: u64,
 ) -> Result<HttpResponse, HttpError> {
@@ -227,7 +227,7 @@ async fn single(
 /// only one file open.
 async fn multipart(
     mut answer: HttpResponseBuilder,
-    source: Source,
+    source: ContentSource,
     content: Content<'_>,
     parts: Vec<Range<u64>>,
 ) -> Result<HttpResponse, HttpError> {

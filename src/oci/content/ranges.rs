@@ -7,7 +7,7 @@ const RANGES_MAX: usize = 1024;
 
 /// What a `Range` header requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum RequestedRanges {
     /// The whole content: the header is not understood, or requests too many ranges or bytes.
     Whole,
     /// These parts, in the requested order; never empty.
@@ -20,22 +20,24 @@ pub(crate) enum Wanted {
 ///
 /// Ranges are neither merged nor sorted, because podman matches the parts of the response with its ranges by their
 /// order. To limit the response, ranges that overlap so much that they exceed the content get the whole content once.
-pub(crate) fn parse(header: &str, size: u64) -> Wanted {
-    let Some((unit, set)) = header.split_once('=') else { return Wanted::Whole };
+pub(crate) fn parse(header: &str, size: u64) -> RequestedRanges {
+    let Some((unit, set)) = header.split_once('=') else { return RequestedRanges::Whole };
     if !unit.trim().eq_ignore_ascii_case("bytes") {
-        return Wanted::Whole;
+        return RequestedRanges::Whole;
     }
     let specs: Vec<&str> = set.split(',').map(str::trim).filter(|spec| !spec.is_empty()).collect();
     if specs.is_empty() || specs.len() > RANGES_MAX {
-        return Wanted::Whole;
+        return RequestedRanges::Whole;
     }
-    let Some(specs) = specs.into_iter().map(Spec::parse).collect::<Option<Vec<_>>>() else { return Wanted::Whole };
+    let Some(specs) = specs.into_iter().map(Spec::parse).collect::<Option<Vec<_>>>() else {
+        return RequestedRanges::Whole;
+    };
     let parts: Vec<_> = specs.into_iter().filter_map(|spec| spec.within(size)).collect();
     let total = parts.iter().try_fold(0_u64, |total, part| total.checked_add(part.end - part.start));
     match parts.is_empty() {
-        true => Wanted::Unsatisfiable,
-        false if total.is_none_or(|total| total > size) => Wanted::Whole,
-        false => Wanted::Parts(parts),
+        true => RequestedRanges::Unsatisfiable,
+        false if total.is_none_or(|total| total > size) => RequestedRanges::Whole,
+        false => RequestedRanges::Parts(parts),
     }
 }
 
@@ -80,7 +82,7 @@ mod tests {
 
     fn parts(header: &str, size: u64) -> Vec<Range<u64>> {
         match parse(header, size) {
-            Wanted::Parts(parts) => parts,
+            RequestedRanges::Parts(parts) => parts,
             other => panic!("{header}: {other:?}"),
         }
     }
@@ -115,10 +117,10 @@ mod tests {
             "bytes=18446744073709551615-18446744073709551615",
             "bytes=10-11,12-",
         ] {
-            assert_eq!(parse(header, 10), Wanted::Unsatisfiable, "{header}");
+            assert_eq!(parse(header, 10), RequestedRanges::Unsatisfiable, "{header}");
         }
-        assert_eq!(parse("bytes=0-", 0), Wanted::Unsatisfiable);
-        assert_eq!(parse("bytes=-1", 0), Wanted::Unsatisfiable);
+        assert_eq!(parse("bytes=0-", 0), RequestedRanges::Unsatisfiable);
+        assert_eq!(parse("bytes=-1", 0), RequestedRanges::Unsatisfiable);
     }
 
     #[test]
@@ -136,7 +138,7 @@ mod tests {
             "bytes=0-1,x",
             "",
         ] {
-            assert_eq!(parse(header, 10), Wanted::Whole, "{header}");
+            assert_eq!(parse(header, 10), RequestedRanges::Whole, "{header}");
         }
     }
 
@@ -148,9 +150,9 @@ mod tests {
 
     #[test]
     fn ranges_cannot_multiply_the_content() {
-        assert_eq!(parse("bytes=0-,0-,0-", 10), Wanted::Whole);
-        assert_eq!(parse("bytes=0-,10-,1010-", u64::MAX), Wanted::Whole);
+        assert_eq!(parse("bytes=0-,0-,0-", 10), RequestedRanges::Whole);
+        assert_eq!(parse("bytes=0-,10-,1010-", u64::MAX), RequestedRanges::Whole);
         let many = vec!["0-0"; RANGES_MAX + 1].join(",");
-        assert_eq!(parse(&format!("bytes={many}"), 1 << 40), Wanted::Whole);
+        assert_eq!(parse(&format!("bytes={many}"), 1 << 40), RequestedRanges::Whole);
     }
 }

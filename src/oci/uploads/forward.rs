@@ -16,11 +16,12 @@ use uuid::Uuid;
 
 use super::super::DOCKER_CONTENT_DIGEST;
 use super::DOCKER_UPLOAD_UUID;
-use crate::blobs::{BodyError, PeerError, Pieces, UploadTarget};
+use crate::blobs::{BodyError, Pieces};
+use crate::http::FLOTILLA_REVISION;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::FLOTILLA_ACTOR;
 use crate::http::request_id;
-use crate::http::revision::FLOTILLA_REVISION;
+use crate::peer_client::{PeerError, UploadTarget};
 use crate::uploads::{UploadError, Uploads};
 
 /// How many pieces may wait for the other node.

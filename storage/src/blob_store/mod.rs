@@ -33,11 +33,11 @@ pub(crate) const ASIDE_MAX: usize = 100;
 /// The blobs of one node. Clones share the store. All methods can be called from any thread.
 #[derive(Clone, Debug)]
 pub struct BlobStore {
-    inner: Arc<Inner>,
+    inner: Arc<BlobStoreInner>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct BlobStoreInner {
     layout: Layout,
     room: Room,
     /// Digests whose file has its final name, but whose directory is not synced yet, with the number of seals in
@@ -73,7 +73,7 @@ impl BlobStore {
         let layout = Layout::prepare(dir)?;
         let room = Room::new(dir.to_path_buf(), min_free);
         let (unsynced, unreadable, naming) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Ok(BlobStore { inner: Arc::new(Inner { layout, room, unsynced, unreadable, naming }) })
+        Ok(BlobStore { inner: Arc::new(BlobStoreInner { layout, room, unsynced, unreadable, naming }) })
     }
 
     /// Checks the free disk space for new data.

@@ -87,7 +87,7 @@ impl LogStore {
                 .map_err(|error| StorageError::io(dir, error))
         };
         let mut handle = Handle { shared: shared.clone(), writer: None, sentinel: None };
-        handle.sentinel = Some(spawn("log-sentinel", sentinel::run)?);
+        handle.sentinel = Some(spawn("log-sentinel", writer::update_sentinel)?);
         handle.writer = Some(spawn("log-writer", writer::run)?);
         Ok(LogStore { handle: Arc::new(handle) })
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::queue::Shared;
 use crate::durable_file;
 use crate::error::StorageError;
 use crate::format::{self, HEADER_BYTES, kind};
@@ -21,7 +20,8 @@ const VERSION: u8 = 1;
 /// Each slot has its own page, so an interrupted write of one cannot affect the other.
 const SLOT_STRIDE: usize = 4096;
 const PAYLOAD_BYTES: usize = 28;
-const INTERVAL: Duration = Duration::from_millis(100);
+/// How often the file is updated.
+pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -114,20 +114,6 @@ impl Sentinel {
         slots.sequence = sequence;
         slots.written = mark;
         Ok(())
-    }
-}
-
-/// The thread that updates the file, so that no append waits for it.
-pub(super) fn run(shared: &Shared) {
-    loop {
-        let closing = shared.wait_for_close(INTERVAL);
-        if let Err(error) = shared.sentinel.catch_up() {
-            shared.fail(error);
-            return;
-        }
-        if closing {
-            return;
-        }
     }
 }
 

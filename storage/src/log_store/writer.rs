@@ -8,7 +8,7 @@ use super::LogMeta;
 use super::pending::{Queued, Work};
 use super::queue::Shared;
 use super::rows::{self, MetaRow};
-use super::sentinel::Mark;
+use super::sentinel::{self, Mark};
 use crate::error::StorageError;
 use crate::planted::Bug;
 
@@ -198,5 +198,19 @@ impl Writer<'_> {
         })?;
         self.shared.size_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Ok(count >= CUT_ROWS)
+    }
+}
+
+/// The thread that updates the sentinel, so that no append waits for it.
+pub(super) fn update_sentinel(shared: &Shared) {
+    loop {
+        let closing = shared.wait_for_close(sentinel::INTERVAL);
+        if let Err(error) = shared.sentinel.catch_up() {
+            shared.fail(error);
+            return;
+        }
+        if closing {
+            return;
+        }
     }
 }

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use crossbeam_utils::sync::WaitGroup;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
+use super::gathered::Gathered;
 use super::memtable::{Memtable, Table};
-use super::row_stream::Gathered;
 use super::{Rows, check_size};
 use crate::database::Database;
 use crate::error::StorageError;

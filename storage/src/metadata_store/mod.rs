@@ -7,6 +7,7 @@
 //! batch, but no row needs to be durable before the next flush, since the Raft log is replayed after a crash.
 
 mod drain;
+mod gathered;
 mod generation;
 mod install;
 mod memtable;
@@ -45,10 +46,10 @@ pub const MAX_KEY_BYTES: usize = 2048;
 /// sled, the store stays closed, and the node must stop.
 #[derive(Clone)]
 pub struct MetadataStore {
-    inner: Arc<Inner>,
+    inner: Arc<MetadataStoreInner>,
 }
 
-struct Inner {
+struct MetadataStoreInner {
     dir: std::path::PathBuf,
     current: RwLock<Arc<Generation>>,
     /// Locked while another generation is made durable and becomes the current one.
@@ -68,7 +69,9 @@ impl MetadataStore {
         let next_generation = AtomicU64::new(current.number() + 1);
         let current = RwLock::new(Arc::new(current));
         let switching = Mutex::default();
-        Ok(MetadataStore { inner: Arc::new(Inner { dir: dir.to_path_buf(), current, switching, next_generation }) })
+        Ok(MetadataStore {
+            inner: Arc::new(MetadataStoreInner { dir: dir.to_path_buf(), current, switching, next_generation }),
+        })
     }
 
     /// The value of a key.

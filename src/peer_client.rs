@@ -1,5 +1,4 @@
-//! The client side of requests between nodes about blobs. The server side is in `serve.rs`, except for requests to
-//! upload sessions of other nodes, which `oci::uploads` serves.
+//! The client for calls to other nodes. `peer_api/routes.rs` lists them. Raft has a client of its own.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -65,14 +64,14 @@ pub(crate) enum PeerError {
     },
 }
 
-/// The client for requests about blobs to the peer ports of other nodes. Cheap to clone.
+/// The client for requests to the peer ports of other nodes. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Peers {
+pub(crate) struct PeerClient {
     control: reqwest::Client,
     stream: reqwest::Client,
 }
 
-impl Peers {
+impl PeerClient {
     /// Creates the HTTP clients. Nothing is connected yet.
     ///
     /// # Errors

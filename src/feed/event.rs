@@ -37,16 +37,16 @@ pub(crate) struct EventData {
 }
 
 /// An event that is ready to be sent. It is serialized only once for all watchers.
-pub(super) struct Message {
-    pub(super) place: Place,
-    pub(super) repository: RepositoryName,
-    pub(super) event: Event,
+pub(crate) struct Message {
+    pub(crate) place: Place,
+    pub(crate) repository: RepositoryName,
+    pub(crate) event: Event,
     /// As a server-sent event.
-    pub(super) text: Bytes,
+    pub(crate) text: Bytes,
 }
 
 impl Message {
-    pub(super) fn new(place: Place, change: Change) -> Self {
+    pub(crate) fn new(place: Place, change: Change) -> Self {
         let event = match change.what {
             Changed::TagPut => "tag.put",
             Changed::TagDelete => "tag.delete",

@@ -83,6 +83,11 @@ fn parse(text: &[u8]) -> Option<NodeId> {
     u64::from_str_radix(digits, 16).ok().filter(|id| digits.len() == 12 && *id != 0)
 }
 
+/// A node id as it is displayed, and used in JSON.
+pub(crate) fn node_id_text(id: NodeId) -> String {
+    format!("{id:012x}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

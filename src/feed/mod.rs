@@ -1,17 +1,20 @@
 //! Reads the changes that this node applies and sends them to its watchers. Each change is read and serialized only
 //! once.
 
+pub(crate) mod event;
+pub(crate) mod subscribers;
+
 use std::time::Duration;
 
 use actix_web::web;
-use flotilla_raft::{Consensus, Place};
+use flotilla_raft::{Consensus, Place, Task, Tasks};
 use flotilla_storage::StorageError;
 use tokio_util::sync::CancellationToken;
 
-use super::audience::{Audience, Seat, Wanted};
+use subscribers::{RepositoryFilter, Subscribers, Subscription};
 
 /// The maximum number of changes in a batch.
-pub(super) const BATCH_MAX: usize = 500;
+pub(crate) const BATCH_MAX: usize = 500;
 
 /// How long to wait for new log entries before checking again.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -22,47 +25,48 @@ const AFTER_ERROR: Duration = Duration::from_secs(1);
 /// The source of changes for watchers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Feed {
-    audience: Audience,
+    subscribers: Subscribers,
     stop: CancellationToken,
 }
 
 impl Feed {
-    /// Follows the applied log until `stop` is cancelled.
-    pub(crate) fn start(consensus: Consensus, stop: CancellationToken) -> Self {
-        let feed = Self { audience: Audience::default(), stop: stop.clone() };
-        tokio::spawn(stop.run_until_cancelled_owned(feed.clone().follow(consensus)));
+    /// Follows the applied log. The streams of watchers end when `stop` is cancelled.
+    pub(crate) fn start(consensus: Consensus, tasks: &Tasks, stop: CancellationToken) -> Self {
+        let feed = Self { subscribers: Subscribers::default(), stop };
+        tasks.spawn("watchers", |task| feed.clone().follow(consensus, task));
         feed
     }
 
     /// Adds a watcher, which receives all matching changes from now on. `None` if there are too many watchers.
-    pub(super) fn join(&self, wanted: Wanted) -> Option<Seat> {
-        self.audience.join(wanted)
+    pub(crate) fn subscribe(&self, wanted: RepositoryFilter) -> Option<Subscription> {
+        self.subscribers.subscribe(wanted)
     }
 
     /// All changes up to this place have been sent to the watchers.
-    pub(super) fn place(&self) -> Place {
-        self.audience.place()
+    pub(crate) fn place(&self) -> Place {
+        self.subscribers.place()
     }
 
     /// Cancelled when the node stops.
-    pub(super) fn stop(&self) -> &CancellationToken {
+    pub(crate) fn stop(&self) -> &CancellationToken {
         &self.stop
     }
 
     /// The current number of watchers.
     pub(crate) fn watchers(&self) -> usize {
-        self.audience.watchers()
+        self.subscribers.watchers()
     }
 
-    async fn follow(self, consensus: Consensus) {
+    async fn follow(self, consensus: Consensus, task: Task) {
         let mut place = Place::after(consensus.applied_index());
         let mut applied = place.revision;
         loop {
+            task.succeeded();
             if !consensus.wait_applied(applied + 1, PATIENCE).await {
                 continue;
             }
             applied = consensus.applied_index();
-            match self.audience.skip_to(Place::after(applied)) {
+            match self.subscribers.skip_to(Place::after(applied)) {
                 true => place = Place::after(applied),
                 false => place = self.pass_on(&consensus, place, Place::after(applied)).await,
             }
@@ -86,15 +90,15 @@ impl Feed {
             if place < floor {
                 // The next changes have been deleted from the history, for example because the node was down for a long
                 // time.
-                self.audience.interrupt();
+                self.subscribers.interrupt();
             }
             for (at, change) in changes {
-                self.audience.tell(at, change);
+                self.subscribers.publish(at, change);
                 place = at;
             }
             if is_all {
                 place = place.max(applied);
-                self.audience.passed(place);
+                self.subscribers.passed(place);
                 return place;
             }
         }

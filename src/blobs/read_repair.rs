@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_storage::{Digest, StorageError};
+use flotilla_storage::{Digest, SealError};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Blobs;
-use super::writer::{Writer, blocking};
+use super::writer::StagingWriter;
+use crate::blocking::blocking;
 
 /// How many copies are fetched at a time, for repair and for clients together.
 const CLAIMS_MAX: usize = 8;
@@ -42,7 +43,7 @@ impl Claims {
     }
 
     /// Claims a digest to verify its file. `None` if it is already being fetched or verified.
-    pub(crate) fn claim_to_look(&self, digest: Digest) -> Option<Claim> {
+    pub(crate) fn claim_to_verify(&self, digest: Digest) -> Option<Claim> {
         self.claim_below(usize::MAX, digest)
     }
 
@@ -67,11 +68,11 @@ impl Drop for Claim {
 
 /// Keeps a copy of a stream that is sent to a client. If it is dropped before the last byte, nothing is kept, and
 /// repair fetches the blob later.
-pub(crate) struct Keeper {
+pub(crate) struct ReadRepair {
     chunks: Option<mpsc::Sender<Bytes>>,
 }
 
-impl Keeper {
+impl ReadRepair {
     /// Begins a copy, unless the blob is already being fetched.
     pub(crate) async fn begin(blobs: &Blobs, digest: Digest, size: u64) -> Option<Self> {
         let claim = blobs.claims().claim_below(CLIENT_CLAIMS_MAX, digest)?;
@@ -86,7 +87,7 @@ impl Keeper {
         let (chunks, received) = mpsc::channel(QUEUED_CHUNKS);
         let blobs = blobs.clone();
         tokio::spawn(async move {
-            match keep(&blobs, Writer::new(staging), received, &digest, size).await {
+            match keep(&blobs, StagingWriter::new(staging), received, &digest, size).await {
                 Ok(true) => tracing::debug!(%digest, size, "kept a copy of a blob that was read from another node"),
                 Ok(false) => {}
                 Err(error) => {
@@ -110,11 +111,11 @@ impl Keeper {
 /// Writes the copy. Returns whether it is complete.
 async fn keep(
     blobs: &Blobs,
-    mut writer: Writer,
+    mut writer: StagingWriter,
     mut chunks: mpsc::Receiver<Bytes>,
     digest: &Digest,
     size: u64,
-) -> Result<bool, KeepError> {
+) -> Result<bool, SealError> {
     while let Some(chunk) = chunks.recv().await {
         writer.write(chunk).await?;
     }
@@ -122,16 +123,8 @@ async fn keep(
         return Ok(false);
     }
     writer.seal(*digest).await?;
-    blobs.tally().came(digest);
+    blobs.tally().stored(digest);
     Ok(true)
-}
-
-#[derive(Debug, thiserror::Error)]
-enum KeepError {
-    #[error(transparent)]
-    Seal(#[from] flotilla_storage::SealError),
-    #[error(transparent)]
-    Storage(#[from] StorageError),
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! How nodes recognise each other: every node of a cluster has the same secret file (docs/peers.md).
 //!
-//! [`secret`] reads the file and derives a key from each of its lines. [`tls`] presents the first key to other nodes
+//! [`file`] reads the file and derives a key from each of its lines. [`tls`] presents the first key to other nodes
 //! and accepts all of them. This module reloads the file if it changes while the node runs. Anyone with the secret is
 //! trusted completely.
 
-mod secret;
+mod file;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -17,15 +17,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix_tls::accept::rustls_0_23::TlsStream;
-use actix_web::body::MessageBody;
-use actix_web::dev::{Extensions, ServiceRequest, ServiceResponse};
-use actix_web::http::ConnectionType;
-use actix_web::middleware::Next;
+use actix_web::HttpRequest;
+use actix_web::dev::Extensions;
 use actix_web::rt::net::TcpStream;
-use actix_web::{Error, web};
 use anyhow::{Context as _, ensure};
-use flotilla_raft::Consensus;
 use flotilla_raft::network::Dialer;
+use flotilla_raft::{Consensus, Tasks};
 use flotilla_storage::durable_file;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -33,9 +30,10 @@ use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, DnsName};
 use socket2::{SockRef, Socket};
 
-pub(crate) use secret::{Purpose, Secret, decode, encode, generate};
+pub(crate) use file::{Purpose, Secret, decode, encode, generate};
 use tls::Keys;
 
+use crate::blocking::blocking;
 use crate::config::Config;
 
 /// How often the file is read again. Kubernetes replaces symbolic links, so file events would not be reliable.
@@ -144,25 +142,12 @@ impl ClusterSecret {
 
     /// Reloads the file when it changes, for as long as the node runs, and reports to the other nodes which lines are
     /// in use.
-    pub(crate) async fn follow(self, consensus: Consensus) {
-        let mut logged = String::new();
-        loop {
-            consensus.set_secret_fingerprint(self.keys.get().fingerprint());
-            tokio::time::sleep(READ_EVERY).await;
-            let this = self.clone();
-            let reloaded = tokio::task::spawn_blocking(move || this.reload()).await;
-            let problem = match reloaded.map_err(anyhow::Error::from).and_then(|reloaded| reloaded) {
-                Ok(()) => String::new(),
-                Err(problem) => format!("{problem:#}"),
-            };
-            if !problem.is_empty() && problem != logged {
-                tracing::error!(
-                    reason = problem,
-                    "the changed secret file is not used; this node keeps the previous secret"
-                );
-            }
-            logged = problem;
-        }
+    pub(crate) fn follow(&self, tasks: &Tasks, consensus: Consensus) {
+        consensus.set_secret_fingerprint(self.get().fingerprint());
+        tasks.every("secret file", READ_EVERY, &(self.clone(), consensus), |(secret, consensus)| async move {
+            let reload = move || secret.reload().map(|()| consensus.set_secret_fingerprint(secret.get().fingerprint()));
+            blocking(reload).await?.context("the changed secret file is not used; this node keeps the previous secret")
+        });
     }
 
     fn reload(&self) -> anyhow::Result<()> {
@@ -214,6 +199,12 @@ impl ClusterSecret {
         }
     }
 
+    /// Whether the connection of a request uses the first line of the secret.
+    pub(crate) fn is_current(&self, request: &HttpRequest) -> bool {
+        let used = request.conn_data::<Arc<Connection>>().map(|connection| &connection.key);
+        used == self.get().peers.first().and_then(|first| first.cert.first())
+    }
+
     /// Closes the connections whose secret line was deleted.
     fn close_deleted(&self) {
         let keys = self.keys.get();
@@ -224,19 +215,4 @@ impl ClusterSecret {
             }
         }
     }
-}
-
-/// Closes connections that do not use the first secret line after their next response. So no connection is left to
-/// break when the other lines are deleted.
-pub(crate) async fn end_former(
-    request: ServiceRequest,
-    next: Next<impl MessageBody>,
-) -> Result<ServiceResponse<impl MessageBody>, Error> {
-    let mut answer = next.call(request).await?;
-    let keys = answer.request().app_data::<web::Data<ClusterSecret>>().map(|secret| secret.keys.get());
-    let first = keys.as_ref().and_then(|keys| keys.peers.first()?.cert.first());
-    if answer.request().conn_data::<Arc<Connection>>().map(|connection| &connection.key) != first {
-        answer.response_mut().head_mut().set_connection_type(ConnectionType::Close);
-    }
-    Ok(answer)
 }

@@ -1,4 +1,4 @@
-//! Serves requests from other nodes for this node's blobs, on the peer port. The client side is in `peers.rs`.
+//! Serves requests from other nodes for this node's blobs.
 
 use std::ops::Range;
 
@@ -9,47 +9,26 @@ use flotilla_storage::{Digest, SealError, StorageError};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::Blobs;
-use super::copies::CopyError;
-use super::peers::{OFFSET_HEADER, PROMISED_HEADER};
-use super::pieces::{BodyError, Pieces};
-use super::writer::{Writer, blocking};
-
-/// Registers the routes for blobs on the peer port. The app's data must contain the [`Blobs`].
-pub(crate) fn configure_peer(services: &mut web::ServiceConfig) {
-    services
-        .service(
-            web::resource("/peer/v1/blobs/{digest}")
-                .route(web::get().to(get_blob))
-                .route(web::head().to(head_blob))
-                .route(web::put().to(put_blob)),
-        )
-        .service(web::resource("/peer/v1/blobs/{digest}/check").route(web::post().to(check_blob)))
-        .service(
-            web::resource("/peer/v1/copies/{upload}")
-                .route(web::post().to(append_copy))
-                .route(web::delete().to(delete_copy)),
-        )
-        .service(web::resource("/peer/v1/copies/{upload}/seal").route(web::post().to(seal_copy)));
-}
-
-type App = web::Data<Blobs>;
+use crate::blobs::{BodyError, CopyError, Pieces, StagingWriter};
+use crate::blocking::blocking;
+use crate::node::Node;
+use crate::peer_client::{OFFSET_HEADER, PROMISED_HEADER};
 
 #[derive(Deserialize)]
-struct GetQuery {
+pub(super) struct GetQuery {
     /// Only send bytes that are compared with checksums.
     #[serde(default)]
     checked: bool,
 }
 
-async fn get_blob(
-    app: App,
+pub(super) async fn get_blob(
+    node: web::Data<Node>,
     request: HttpRequest,
     path: web::Path<String>,
     query: web::Query<GetQuery>,
 ) -> HttpResponse {
     let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
-    let size = match size(&app, digest).await {
+    let size = match size(&node, digest).await {
         Ok(Some(size)) => size,
         Ok(None) => return HttpResponse::NotFound().finish(),
         Err(error) => return failed(&error),
@@ -59,7 +38,7 @@ async fn get_blob(
         return HttpResponse::RangeNotSatisfiable().finish();
     };
     let length = range.end - range.start;
-    match app.read_local(&digest, range.clone(), query.checked).await {
+    match node.blobs.read_local(&digest, range.clone(), query.checked).await {
         Ok(Some(stream)) => HttpResponse::PartialContent()
             .insert_header((CONTENT_RANGE, format!("bytes {}-{}/{size}", range.start, range.end.saturating_sub(1))))
             .body(body::SizedStream::new(length, stream)),
@@ -69,21 +48,25 @@ async fn get_blob(
 }
 
 #[derive(Deserialize)]
-struct HeadQuery {
+pub(super) struct HeadQuery {
     /// The revision of the layout according to which the blob belongs here.
     layout: Option<u64>,
 }
 
-async fn head_blob(app: App, path: web::Path<String>, query: web::Query<HeadQuery>) -> HttpResponse {
+pub(super) async fn head_blob(
+    node: web::Data<Node>,
+    path: web::Path<String>,
+    query: web::Query<HeadQuery>,
+) -> HttpResponse {
     let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
-    if query.layout.is_some_and(|layout| layout != app.consensus().layout_revision()) {
+    if query.layout.is_some_and(|layout| layout != node.consensus.layout_revision()) {
         return HttpResponse::Conflict().finish();
     }
     // Promise first, then look: see `Promises`.
-    let promised = app.consensus().promises().promise(&digest);
-    match size(&app, digest).await {
+    let promised = node.consensus.promises().promise(&digest);
+    match size(&node, digest).await {
         // The other node will rely on this copy.
-        Ok(Some(_)) if app.disk().is_unreadable(&digest) => HttpResponse::NotFound().finish(),
+        Ok(Some(_)) if node.blobs.disk().is_unreadable(&digest) => HttpResponse::NotFound().finish(),
         Ok(Some(size)) => HttpResponse::Ok()
             .insert_header((PROMISED_HEADER, promised))
             .no_chunking(size)
@@ -94,91 +77,95 @@ async fn head_blob(app: App, path: web::Path<String>, query: web::Query<HeadQuer
 }
 
 /// Another node reports that this node's copy is damaged.
-async fn check_blob(app: App, path: web::Path<String>) -> HttpResponse {
+pub(super) async fn check_blob(node: web::Data<Node>, path: web::Path<String>) -> HttpResponse {
     let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
-    app.suspect(digest);
+    node.blobs.suspect(digest);
     HttpResponse::Accepted().finish()
 }
 
 /// The size of this node's copy; `None` if there is none, or if its size is wrong.
-async fn size(app: &App, digest: Digest) -> Result<Option<u64>, StorageError> {
-    let (disk, registry) = (app.disk().clone(), app.consensus().registry().clone());
+async fn size(node: &Node, digest: Digest) -> Result<Option<u64>, StorageError> {
+    let (disk, registry) = (node.blobs.disk().clone(), node.consensus.registry().clone());
     let looked = blocking(move || Ok::<_, StorageError>((disk.size(&digest)?, registry.file_blob(&digest)?)));
     let (found, wanted) = looked.await??;
     if found.zip(wanted).is_some_and(|(found, wanted)| found != wanted) {
-        app.suspect(digest);
+        node.blobs.suspect(digest);
         return Ok(None);
     }
     Ok(found)
 }
 
 /// Stores a whole blob. 201 means that it is durable.
-async fn put_blob(app: App, path: web::Path<String>, payload: web::Payload) -> HttpResponse {
+pub(super) async fn put_blob(node: web::Data<Node>, path: web::Path<String>, payload: web::Payload) -> HttpResponse {
     let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
-    match receive(&app, digest, payload).await {
+    match receive(&node, digest, payload).await {
         Ok(promised) => {
-            app.tally().came(&digest);
+            node.blobs.tally().stored(&digest);
             HttpResponse::Created().insert_header((PROMISED_HEADER, promised)).finish()
         }
         Err(error) => refused(&error),
     }
 }
 
-async fn receive(app: &App, digest: Digest, payload: web::Payload) -> Result<u64, CopyError> {
-    let (disk, limit) = (app.disk().clone(), app.config().max_blob_size.as_u64());
-    let mut writer = Writer::new(blocking(move || disk.stage()).await??);
-    let mut pieces = Pieces::new(payload.into_inner(), app.config().body_timeout);
+async fn receive(node: &Node, digest: Digest, payload: web::Payload) -> Result<u64, CopyError> {
+    let (disk, limit) = (node.blobs.disk().clone(), node.config.max_blob_size.as_u64());
+    let mut writer = StagingWriter::new(blocking(move || disk.stage()).await??);
+    let mut pieces = Pieces::new(payload.into_inner(), node.config.body_timeout);
     while let Some(piece) = pieces.next().await {
         writer.write(piece?).await?;
         if writer.len() > limit {
             return Err(CopyError::TooLarge);
         }
     }
-    let promised = app.consensus().promises().promise(&digest);
+    let promised = node.consensus.promises().promise(&digest);
     writer.seal(digest).await?;
     Ok(promised)
 }
 
 #[derive(Deserialize)]
-struct AppendQuery {
+pub(super) struct AppendQuery {
     offset: u64,
 }
 
-async fn append_copy(
-    app: App,
+pub(super) async fn append_copy(
+    node: web::Data<Node>,
     path: web::Path<Uuid>,
     query: web::Query<AppendQuery>,
     payload: web::Payload,
 ) -> HttpResponse {
-    match app.copies().append(*path, query.offset, payload.into_inner()).await {
+    match node.blobs.copies().append(*path, query.offset, payload.into_inner()).await {
         Ok(length) => HttpResponse::Ok().insert_header((OFFSET_HEADER, length)).finish(),
         Err(error) => refused(&error),
     }
 }
 
 #[derive(Deserialize)]
-struct SealQuery {
+pub(super) struct SealQuery {
     digest: String,
     size: u64,
     sums: Option<String>,
 }
 
 /// Turns a copy into a blob. 200 means that it is durable.
-async fn seal_copy(app: App, path: web::Path<Uuid>, query: web::Query<SealQuery>) -> HttpResponse {
+pub(super) async fn seal_copy(
+    node: web::Data<Node>,
+    path: web::Path<Uuid>,
+    query: web::Query<SealQuery>,
+) -> HttpResponse {
     let Ok(digest) = query.digest.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
     let sums = query.sums.as_ref().and_then(|sums| sums.parse().ok());
-    let promised = app.consensus().promises().promise(&digest);
-    match app.copies().seal(*path, digest, query.size, sums).await {
+    let promised = node.consensus.promises().promise(&digest);
+    match node.blobs.copies().seal(*path, digest, query.size, sums).await {
         Ok(()) => {
-            app.tally().came(&digest);
+            node.blobs.tally().stored(&digest);
             HttpResponse::Ok().insert_header((PROMISED_HEADER, promised)).finish()
         }
         Err(error) => refused(&error),
     }
 }
 
-async fn delete_copy(app: App, path: web::Path<Uuid>) -> HttpResponse {
-    match app.copies().remove(*path) {
+pub(super) async fn delete_copy(node: web::Data<Node>, path: web::Path<Uuid>) -> HttpResponse {
+    match node.blobs.copies().remove(*path) {
         true => HttpResponse::NoContent().finish(),
         false => HttpResponse::NotFound().finish(),
     }
@@ -205,7 +192,7 @@ fn refused(error: &CopyError) -> HttpResponse {
 }
 
 /// 500: the reason is only logged on this node.
-pub(crate) fn failed(error: &dyn std::error::Error) -> HttpResponse {
+pub(super) fn failed(error: &dyn std::error::Error) -> HttpResponse {
     tracing::error!(error = %error, "a request from another node failed");
     HttpResponse::InternalServerError().finish()
 }

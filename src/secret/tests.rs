@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
 
-use super::secret::tests::joined;
+use super::file::tests::joined;
 use super::*;
 
 fn keys(files: &[&str]) -> Arc<Keys> {

@@ -22,7 +22,7 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 
-use super::secret::Secret;
+use super::file::Secret;
 
 /// How often the same refusal is logged. A node that is refused retries several times a second.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_raft::{Body, Member, NodeId, Pin, RepositoryName};
+use flotilla_raft::{Answer, Body, Member, NodeId, Pin, Refusal, RepositoryName};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
@@ -13,8 +13,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::file::local_file;
 use super::placement;
-use super::writer::blocking;
-use super::{Blobs, peers};
+use super::{BlobError, Blobs};
+use crate::blocking::blocking;
+use crate::peer_client::PeerError;
 
 /// How long to keep trying to make copies while a majority is reachable.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -22,20 +23,12 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// How often to check that a majority is still reachable, and to ask failed peers again.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Why bytes are not durable on enough nodes.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum StoreError {
-    /// Too few nodes stored a copy. This node keeps its own.
-    #[error("too few nodes could store a copy")]
-    NoQuorum,
-    /// This node's disk failed.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
+/// How often a name is proposed if holders leave the cluster or collect the bytes in the meantime.
+const ATTEMPTS: usize = 3;
 
 /// Where the bytes for other nodes are read from.
 #[derive(Clone)]
-pub(crate) enum Source {
+pub(crate) enum ReplicaSource {
     /// Memory.
     Bytes(Bytes),
     /// This node's own durable copy.
@@ -43,16 +36,16 @@ pub(crate) enum Source {
 }
 
 /// The copies of one blob, while they are made on other nodes.
-pub(crate) struct Copying {
+pub(crate) struct Replication {
     blobs: Blobs,
     digest: Digest,
     size: u64,
-    source: Source,
+    source: ReplicaSource,
     /// The log index that this node had applied when it received the bytes, and a pin that keeps them until they have a
     /// name.
     promised: u64,
     _pin: Pin,
-    wanted: Wanted,
+    wanted: Redundancy,
     /// The nodes that have stored it durably, with the log index that each had applied when it promised that.
     done: Vec<(NodeId, u64)>,
     /// The nodes that were asked since the last pause.
@@ -62,7 +55,7 @@ pub(crate) struct Copying {
 
 /// How many copies the blobs of a repository have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct Redundancy {
     /// In the end.
     pub(crate) replicas: usize,
     /// Before a push is acknowledged.
@@ -70,26 +63,24 @@ pub(crate) struct Wanted {
 }
 
 impl Blobs {
-    /// Makes a body durable here and on enough other nodes. The remaining copies are made in the background.
+    /// Makes bytes durable here, and begins to replicate them.
     ///
     /// # Errors
-    /// Too few nodes stored it, or this node's disk failed.
+    /// This node's disk failed.
     pub(crate) async fn store(
         &self,
         repository: &RepositoryName,
         bytes: Bytes,
         digest: &Digest,
-    ) -> Result<Body, StoreError> {
+    ) -> Result<Replication, StorageError> {
         let digest = *digest;
-        let wanted = self.wanted(repository);
-        let mut copying = Copying::new(self, digest, bytes.len() as u64, Source::Bytes(bytes.clone()), wanted);
+        let wanted = self.redundancy(repository);
+        let mut replication =
+            Replication::new(self, digest, bytes.len() as u64, ReplicaSource::Bytes(bytes.clone()), wanted);
         // Other nodes sync their disks while this one does.
-        copying.ask(wanted.replicas.saturating_sub(1).max(copying.needed_others()));
+        replication.replicate_to(wanted.replicas.saturating_sub(1).max(replication.needed_others()));
         self.store_locally(bytes, digest).await?;
-        copying.wait().await?;
-        let body = copying.body();
-        copying.finish_in_background();
-        Ok(body)
+        Ok(replication)
     }
 
     async fn store_locally(&self, bytes: Bytes, digest: Digest) -> Result<(), StorageError> {
@@ -101,7 +92,7 @@ impl Blobs {
         });
         match sealed.await? {
             Ok(_) => {
-                self.tally().came(&digest);
+                self.tally().stored(&digest);
                 Ok(())
             }
             Err(SealError::Storage(error)) => Err(error),
@@ -112,10 +103,10 @@ impl Blobs {
     }
 
     /// How many copies the blobs of a repository have, by the settings or else by this node's configuration.
-    pub(crate) fn wanted(&self, repository: &RepositoryName) -> Wanted {
+    pub(crate) fn redundancy(&self, repository: &RepositoryName) -> Redundancy {
         match self.consensus().rules().replicas(repository) {
-            Some(replicas) => Wanted { replicas, min_copies: acknowledged_by(replicas) },
-            None => Wanted { replicas: self.config().replicas, min_copies: self.config().min_copies },
+            Some(replicas) => Redundancy { replicas, min_copies: acknowledged_by(replicas) },
+            None => Redundancy { replicas: self.config().replicas, min_copies: self.config().min_copies },
         }
     }
 }
@@ -125,13 +116,13 @@ impl Blobs {
     /// need.
     pub(crate) fn has_copies_for(&self, from: Option<&RepositoryName>, repository: &RepositoryName) -> bool {
         let there = match from {
-            Some(from) => self.wanted(from).min_copies,
+            Some(from) => self.redundancy(from).min_copies,
             None => {
                 let fewest = self.consensus().rules().fewest_replicas().map_or(usize::MAX, acknowledged_by);
                 fewest.min(self.config().min_copies)
             }
         };
-        there >= self.wanted(repository).min_copies
+        there >= self.redundancy(repository).min_copies
     }
 }
 
@@ -140,10 +131,10 @@ fn acknowledged_by(replicas: usize) -> usize {
     replicas / 2 + 1
 }
 
-impl Copying {
+impl Replication {
     /// Nothing is copied yet. Create this before the node looks for its own copy or writes it, because the promise must
     /// come first.
-    pub(crate) fn new(blobs: &Blobs, digest: Digest, size: u64, source: Source, wanted: Wanted) -> Self {
+    pub(crate) fn new(blobs: &Blobs, digest: Digest, size: u64, source: ReplicaSource, wanted: Redundancy) -> Self {
         let (promised, pin) = blobs.consensus().promises().pin(&digest);
         Self {
             promised,
@@ -157,6 +148,34 @@ impl Copying {
             asked: Vec::new(),
             running: JoinSet::new(),
         }
+    }
+
+    /// Waits until the bytes are durable on enough nodes, and only then lets `propose` give them a name. This is the
+    /// only source of a [`Body::File`], so every acknowledged file has passed through here.
+    ///
+    /// Apply refuses the name if a holder has left or collected the bytes since. Then they are replicated again.
+    ///
+    /// # Errors
+    /// Too few nodes stored a copy, and those of `propose`.
+    pub(crate) async fn commit<E, F>(mut self, propose: impl Fn(Body) -> F) -> Result<Answer, E>
+    where
+        E: From<BlobError>,
+        F: Future<Output = Result<Answer, E>>,
+    {
+        for _ in 0..ATTEMPTS {
+            self.wait().await?;
+            let answer = propose(self.body()).await?;
+            match answer.result {
+                Err(Refusal::HoldersGone) => self.forget_gone(),
+                Err(Refusal::PromiseExpired) => self.promise_again(),
+                Err(_) => return Ok(answer),
+                Ok(_) => {
+                    self.finish_in_background();
+                    return Ok(answer);
+                }
+            }
+        }
+        Err(BlobError::TooFewCopies.into())
     }
 
     /// Counts a peer that seals its own copy of the upload.
@@ -183,13 +202,13 @@ impl Copying {
     }
 
     /// Forgets holders that are drained or have left the cluster.
-    pub(crate) fn forget_gone(&mut self) {
+    fn forget_gone(&mut self) {
         let members = self.blobs.consensus().members();
         self.done.retain(|(node, _)| members.iter().any(|member| member.id == *node && !member.seat.draining));
     }
 
     /// Asks all nodes again, because the bytes may have been collected since they were promised.
-    pub(crate) fn promise_again(&mut self) {
+    fn promise_again(&mut self) {
         self.promised = self.blobs.consensus().promises().promise(&self.digest);
         self.done.clear();
         self.asked.clear();
@@ -197,7 +216,7 @@ impl Copying {
     }
 
     /// Sends the blob to more peers, until `wanted` of them have it or are receiving it.
-    pub(crate) fn ask(&mut self, wanted: usize) {
+    fn replicate_to(&mut self, wanted: usize) {
         let missing = wanted.saturating_sub(self.done.len() + self.running.len());
         for peer in self.candidates().into_iter().take(missing) {
             self.asked.push(peer.id);
@@ -215,7 +234,7 @@ impl Copying {
 
     /// Reachable peers that have not been asked. Those that should store the blob come first.
     fn candidates(&self) -> Vec<Member> {
-        let peers = self.blobs.takers(self.digest.as_bytes(), self.wanted.replicas);
+        let peers = self.blobs.replication_targets(self.digest.as_bytes(), self.wanted.replicas);
         let is_done = |peer: &Member| self.done.iter().any(|(node, _)| *node == peer.id);
         peers.into_iter().filter(|peer| !is_done(peer) && !self.asked.contains(&peer.id)).collect()
     }
@@ -224,7 +243,7 @@ impl Copying {
     ///
     /// # Errors
     /// Too few nodes stored it in time.
-    pub(crate) async fn wait(&mut self) -> Result<(), StoreError> {
+    async fn wait(&mut self) -> Result<(), BlobError> {
         let deadline = Instant::now() + PATIENCE;
         loop {
             // Members may join, leave or be drained in the meantime.
@@ -232,9 +251,9 @@ impl Copying {
             if self.done.len() >= wanted {
                 return Ok(());
             }
-            self.ask(wanted);
+            self.replicate_to(wanted);
             if self.running.is_empty() && Instant::now() >= deadline {
-                return Err(StoreError::NoQuorum);
+                return Err(BlobError::TooFewCopies);
             }
             let tick = Instant::now() + TICK;
             match timeout_at(tick, self.running.join_next()).await {
@@ -247,7 +266,7 @@ impl Copying {
                 Err(_) => {}
             }
             if self.done.len() < wanted && !self.blobs.consensus().quorum_reachable() {
-                return Err(StoreError::NoQuorum);
+                return Err(BlobError::TooFewCopies);
             }
         }
     }
@@ -259,14 +278,14 @@ impl Copying {
     }
 
     /// Finishes the remaining copies in the background. A node that gets none fetches the blob later.
-    pub(crate) fn finish_in_background(mut self) {
+    fn finish_in_background(mut self) {
         if !self.running.is_empty() {
             tokio::spawn(async move { while self.running.join_next().await.is_some() {} });
         }
     }
 
     /// The body for the log entry. Its holders include this node.
-    pub(crate) fn body(&self) -> Body {
+    fn body(&self) -> Body {
         let mut holders = vec![self.blobs.consensus().node_id()];
         holders.extend(self.done.iter().map(|(node, _)| *node));
         let min_copies = u32::try_from(self.needed()).unwrap_or(u32::MAX);
@@ -278,7 +297,7 @@ impl Copying {
 impl Blobs {
     /// The other members that are reachable, have most of the log and are not drained, in the order in which they are
     /// asked to store what `key` names: first those that should store it, then their substitutes.
-    pub(crate) fn takers(&self, key: &[u8], copies: usize) -> Vec<Member> {
+    pub(crate) fn replication_targets(&self, key: &[u8], copies: usize) -> Vec<Member> {
         let (own, members) = (self.node_id(), self.consensus().members());
         let ordered = placement::ordered(key, &members, copies).into_iter();
         let others = ordered.filter(|id| *id != own && self.consensus().may_promise(*id));
@@ -287,15 +306,15 @@ impl Blobs {
     }
 
     /// Sends a blob to a peer, unless it already has it. Returns the peer's promise.
-    async fn send(&self, peer: &Member, digest: &Digest, size: u64, source: Source) -> Result<u64, peers::PeerError> {
+    async fn send(&self, peer: &Member, digest: &Digest, size: u64, source: ReplicaSource) -> Result<u64, PeerError> {
         if let Some((held, promised)) = self.peers().promise(peer, digest).await?
             && held == size
         {
             return Ok(promised);
         }
         let body: BoxStream<'static, std::io::Result<Bytes>> = match source {
-            Source::Bytes(bytes) => stream::once(async { Ok(bytes) }).boxed(),
-            Source::File => local_file(self.disk().clone(), *digest, 0..size).boxed(),
+            ReplicaSource::Bytes(bytes) => stream::once(async { Ok(bytes) }).boxed(),
+            ReplicaSource::File => local_file(self.disk().clone(), *digest, 0..size).boxed(),
         };
         self.peers().put(peer, digest, size, body).await
     }

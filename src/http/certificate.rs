@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use flotilla_raft::Tasks;
 use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
@@ -22,9 +23,10 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::blocking::blocking;
 use crate::config::TlsFiles;
-use crate::peers::ClusterSecret;
 use crate::pem;
+use crate::secret::ClusterSecret;
 use crate::timestamp::now;
 
 /// How often to check the files for changes. Kubernetes replaces symbolic links, which file events do not report.
@@ -43,14 +45,14 @@ pub(crate) enum CertificateSource {
 }
 
 /// The certificates in use. Open connections are not affected by a reload.
-pub(crate) struct Identity {
+pub(crate) struct PortCertificate {
     source: CertificateSource,
     current: RwLock<Current>,
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for PortCertificate {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Identity").finish_non_exhaustive()
+        out.debug_struct("PortCertificate").finish_non_exhaustive()
     }
 }
 
@@ -96,7 +98,7 @@ impl Current {
     }
 }
 
-impl ResolvesServerCert for Identity {
+impl ResolvesServerCert for PortCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.current.read().certificate.clone())
     }
@@ -104,7 +106,7 @@ impl ResolvesServerCert for Identity {
 
 /// Verifies clients with the certificate authorities that are currently loaded.
 #[derive(Debug)]
-struct Callers(Arc<Identity>);
+struct Callers(Arc<PortCertificate>);
 
 impl Callers {
     fn now(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
@@ -151,7 +153,7 @@ impl ClientCertVerifier for Callers {
     }
 }
 
-impl Identity {
+impl PortCertificate {
     /// Reads the files, or issues a certificate. Blocks.
     ///
     /// # Errors
@@ -215,36 +217,22 @@ impl Identity {
         ends.unwrap_or_default()
     }
 
-    /// Reloads the files when they change. If they are invalid, this is logged and the previous certificates remain in
-    /// use.
-    pub(crate) async fn follow(self: Arc<Self>) {
-        let (mut told, mut pause) = (String::new(), Duration::ZERO);
-        loop {
-            tokio::time::sleep(pause).await;
-            pause = LOOK_EACH;
-            let services = self.services().await;
-            if !self.may_have_changed(&services) {
-                continue;
-            }
-            let this = self.clone();
-            let read = tokio::task::spawn_blocking(move || Current::read(&this.source, services)).await;
-            match read.map_err(anyhow::Error::from).and_then(|read| read) {
-                Ok(read) => {
-                    told.clear();
-                    if !read.is(&self.current.read()) {
-                        *self.current.write() = read;
-                        tracing::info!(ends_at = self.ends_at(), "reloaded a certificate");
-                    }
-                }
-                Err(error) => {
-                    let reason = format!("{error:#}");
-                    if reason != told {
-                        tracing::error!(reason, "cannot reload a certificate; the previous one remains in use");
-                        told = reason;
-                    }
-                }
+    /// Reloads the files when they change, or renews the certificate, in a task with this name.
+    pub(crate) fn follow(self: &Arc<Self>, tasks: &Tasks, name: &'static str) {
+        tasks.every(name, LOOK_EACH, self, Self::reload);
+    }
+
+    async fn reload(self: Arc<Self>) -> anyhow::Result<()> {
+        let (this, services) = (self.clone(), self.services().await);
+        if self.may_have_changed(&services) {
+            let read = blocking(move || Current::read(&this.source, services)).await?;
+            let read = read.context("cannot reload a certificate; the previous one remains in use")?;
+            if !read.is(&self.current.read()) {
+                *self.current.write() = read;
+                tracing::info!(ends_at = self.ends_at(), "reloaded a certificate");
             }
         }
+        Ok(())
     }
 }
 

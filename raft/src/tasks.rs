@@ -1,0 +1,130 @@
+//! Background tasks. Each has a name, and records how its last round ended, so that operators can see which one fails.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// Background tasks that stop together. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Tasks {
+    records: Arc<Mutex<BTreeMap<&'static str, TaskRecord>>>,
+    stopped: watch::Sender<bool>,
+}
+
+/// How the rounds of a task have ended.
+#[derive(Debug, Clone, Default)]
+pub struct TaskRecord {
+    /// When a round last succeeded.
+    pub last_success: Option<SystemTime>,
+    /// When a round last failed, and why.
+    pub last_error: Option<(SystemTime, String)>,
+    /// Since when all rounds have failed; `None` if the last one succeeded.
+    pub failing_since: Option<SystemTime>,
+}
+
+/// The handle with which a running task reports its rounds.
+pub struct Task {
+    name: &'static str,
+    tasks: Tasks,
+}
+
+impl Tasks {
+    /// Runs a task that has a loop of its own. [`Tasks::stop`] drops it wherever it waits.
+    pub fn spawn<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: impl FnOnce(Task) -> F) {
+        self.records.lock().entry(name).or_default();
+        let [handle, task] = [(); 2].map(|()| Task { name, tasks: self.clone() });
+        let (running, mut stopped) = (AssertUnwindSafe(run(handle)).catch_unwind(), self.stopped.subscribe());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = stopped.wait_for(|stopped| *stopped) => {}
+                ended = running => if ended.is_err() {
+                    task.report(Err("it has crashed: restart this node, and report a bug"));
+                },
+            }
+        });
+    }
+
+    /// Runs `round` on a part of the node now, and again after each `pause`.
+    pub fn every<P, F, E>(&self, name: &'static str, pause: Duration, part: &P, round: fn(P) -> F)
+    where
+        P: Clone + Send + 'static,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        let part = part.clone();
+        self.spawn(name, |task| async move {
+            loop {
+                let round = round(part.clone());
+                task.report(round.await);
+                tokio::time::sleep(pause).await;
+            }
+        });
+    }
+
+    /// Stops all tasks, including those that are spawned later.
+    pub fn stop(&self) {
+        self.stopped.send_replace(true);
+    }
+
+    /// The records of all tasks, by name.
+    pub fn records(&self) -> BTreeMap<&'static str, TaskRecord> {
+        self.records.lock().clone()
+    }
+}
+
+impl Task {
+    /// Records a round that succeeded.
+    pub fn succeeded(&self) {
+        self.report(Ok::<_, &str>(()));
+    }
+
+    /// Records how a round ended. An error that repeats itself is logged once.
+    pub fn report(&self, round: Result<(), impl Display>) {
+        let (now, mut records) = (SystemTime::now(), self.tasks.records.lock());
+        let record = records.entry(self.name).or_default();
+        let Err(error) = round.map_err(|error| format!("{error:#}")) else {
+            (record.last_success, record.failing_since) = (Some(now), None);
+            return;
+        };
+        if record.failing_since.is_none() || record.last_error.as_ref().is_none_or(|(_, last)| *last != error) {
+            tracing::warn!(task = self.name, error, "a background task failed");
+        }
+        record.failing_since.get_or_insert(now);
+        record.last_error = Some((now, error));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_fails_until_its_next_success_and_keeps_its_last_error() {
+        let task = Task { name: "repair", tasks: Tasks::default() };
+        let record = || task.tasks.records()["repair"].clone();
+        task.report(Err("first"));
+        let since = record().failing_since;
+        task.report(Err("second"));
+        assert!(since.is_some() && record().failing_since == since && record().last_success.is_none());
+        task.succeeded();
+        assert!(record().failing_since.is_none() && record().last_success.is_some());
+        assert_eq!(record().last_error.unwrap().1, "second");
+    }
+
+    #[tokio::test]
+    async fn a_crash_is_recorded_and_a_stop_drops_the_other_tasks() {
+        let (tasks, (held, dropped)) = (Tasks::default(), tokio::sync::oneshot::channel::<()>());
+        tasks.spawn("crashes", |_| async { unreachable!("on purpose") });
+        tasks.spawn("waits", |_| std::future::pending::<()>().map(|()| drop(held)));
+        tokio::task::yield_now().await;
+        assert!(tasks.records()["crashes"].failing_since.is_some());
+        tasks.stop();
+        assert!(tokio::time::timeout(Duration::from_secs(60), dropped).await.is_ok());
+    }
+}

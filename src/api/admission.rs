@@ -1,0 +1,29 @@
+//! The HTTP API that explains admission decisions.
+
+use actix_web::{HttpRequest, HttpResponse, get, web};
+
+use crate::admission::explain::{Explanation, explained};
+use crate::http::error::{Code, HttpError};
+use crate::http::freshness::Freshness;
+use crate::http::request::query;
+use crate::http::revision::at_revision;
+use crate::node::Node;
+
+/// Explains whether an image may run in a pod, with the result of each policy and rule.
+#[utoipa::path(
+    params(
+        ("image" = String, Query, description = "The image, written as in a pod"),
+        ("namespace" = String, Query),
+    ),
+    responses((status = 200, body = Explanation, description = "The decision and its reasons"))
+)]
+#[get("/api/v1/admission/explain")]
+pub(crate) async fn explain_image(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let wanted = |name: &str| {
+        let missing = || HttpError::bad_request(Code::Unsupported, format!("the query parameter `{name}` is required"));
+        query(&request, name).map(|text| text.into_owned()).ok_or_else(missing)
+    };
+    let (image, namespace) = (wanted("image")?, wanted("namespace")?);
+    let explanation = explained(&node.admission, namespace, image).await?;
+    Ok(at_revision(explanation.revision, Freshness::Current, &explanation))
+}
