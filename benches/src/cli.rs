@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use registry_client::Way;
 
 /// Measures OCI registries from outside, side by side, and the machine that they run on.
 #[derive(Debug, Parser)]
@@ -132,6 +133,15 @@ pub(crate) enum UploadStyle {
     PostPut,
     /// POST, one PATCH with the content, then an empty PUT, as docker and podman do.
     PostPatchPut,
+}
+
+impl UploadStyle {
+    pub(crate) fn way(self) -> Way {
+        match self {
+            Self::PostPut => Way::Put,
+            Self::PostPatchPut => Way::Patch,
+        }
+    }
 }
 
 /// What the next base URL is taken for.

@@ -1,35 +1,17 @@
 //! Content to push: made before the clock starts, unique per run, the same for both registries.
 
-use std::{
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{convert::Infallible, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use http_body::{Body, Frame, SizeHint};
 use rand::{RngCore, SeedableRng, rngs::SmallRng};
-use serde_json::json;
+use registry_client::image::{Image, Payload, finish, random_bytes, sha256};
+use reqwest::Body;
 use sha2::{Digest, Sha256};
 
-/// Media type of the manifests pushed.
-pub(crate) const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
-const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";
-const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 const SMALL_LAYER_BYTES: usize = 4096;
 const SMALL_LAYERS: usize = 3;
 const POOL_BYTES: usize = 64 << 20;
 const SLICE_BYTES: usize = 256 << 10;
-
-/// Digest of `bytes` in the form `sha256:<hex>`.
-pub(crate) fn digest(bytes: &[u8]) -> String {
-    format_digest(&Sha256::digest(bytes))
-}
-
-/// A finished SHA-256 in the form `sha256:<hex>`.
-pub(crate) fn format_digest(sum: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(sum))
-}
 
 /// Immutable bytes under their digest, in one or many pieces that are never copied.
 #[derive(Debug, Clone)]
@@ -42,97 +24,47 @@ pub(crate) struct Blob {
 }
 
 impl Blob {
-    /// A blob of one piece.
-    pub(crate) fn new(bytes: impl Into<Bytes>) -> Self {
-        let bytes = bytes.into();
-        Self { digest: digest(&bytes), size: bytes.len() as u64, pieces: Arc::from([bytes]) }
-    }
-
     fn of_pieces(pieces: Vec<Bytes>) -> Self {
         let mut hasher = Sha256::new();
         pieces.iter().for_each(|piece| hasher.update(piece));
         let size = pieces.iter().map(|piece| piece.len() as u64).sum();
-        Self { digest: format_digest(&hasher.finalize()), size, pieces: pieces.into() }
+        Self { digest: finish(hasher), size, pieces: pieces.into() }
     }
 
-    /// The whole blob as a request body with a known length.
-    pub(crate) fn body(&self) -> BlobBody {
-        BlobBody { pieces: self.pieces.clone(), next: 0, skip: 0, remaining: self.size }
+    /// The pieces of a part.
+    fn slices(&self, part: Range<u64>) -> Vec<Bytes> {
+        let mut end = 0;
+        let slices = self.pieces.iter().map(|piece| {
+            let start = end;
+            end += piece.len() as u64;
+            let within = |offset: u64| (offset.clamp(start, end) - start) as usize;
+            piece.slice(within(part.start)..within(part.end))
+        });
+        slices.filter(|slice| !slice.is_empty()).collect()
+    }
+}
+
+impl From<Bytes> for Blob {
+    fn from(bytes: Bytes) -> Self {
+        Self::of_pieces(vec![bytes])
+    }
+}
+
+impl Payload for Blob {
+    fn digest(&self) -> String {
+        self.digest.clone()
     }
 
-    /// The bytes `start..start + length` as a request body.
-    pub(crate) fn part(&self, start: u64, length: u64) -> BlobBody {
-        let (mut next, mut skip) = (0, start);
-        while next < self.pieces.len() && skip >= self.pieces[next].len() as u64 {
-            skip -= self.pieces[next].len() as u64;
-            next += 1;
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn body(&self, part: Range<u64>) -> Body {
+        let mut slices = self.slices(part);
+        match slices.len() {
+            0 | 1 => slices.pop().unwrap_or_default().into(),
+            _ => Body::wrap_stream(futures::stream::iter(slices.into_iter().map(Ok::<_, Infallible>))),
         }
-        BlobBody { pieces: self.pieces.clone(), next, skip: skip as usize, remaining: length }
-    }
-}
-
-/// Streams pieces of a [`Blob`] without copying them.
-#[derive(Debug)]
-pub(crate) struct BlobBody {
-    pieces: Arc<[Bytes]>,
-    next: usize,
-    skip: usize,
-    remaining: u64,
-}
-
-impl Body for BlobBody {
-    type Data = Bytes;
-    type Error = std::convert::Infallible;
-
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        if self.remaining == 0 {
-            return Poll::Ready(None);
-        }
-        let Some(piece) = self.pieces.get(self.next) else { return Poll::Ready(None) };
-        let mut piece = piece.slice(self.skip..);
-        piece.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
-        self.next += 1;
-        self.skip = 0;
-        self.remaining -= piece.len() as u64;
-        Poll::Ready(Some(Ok(Frame::data(piece))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.remaining == 0
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.remaining)
-    }
-}
-
-/// A manifest ready to be sent.
-#[derive(Debug, Clone)]
-pub(crate) struct Manifest {
-    /// `sha256:<hex>` of `body`.
-    pub(crate) digest: String,
-    /// The JSON to send.
-    pub(crate) body: Bytes,
-}
-
-/// An image: config, layers and the manifest that names them.
-#[derive(Debug, Clone)]
-pub(crate) struct Image {
-    /// Config first, then the layers.
-    pub(crate) blobs: Vec<Blob>,
-    /// The manifest over `blobs`.
-    pub(crate) manifest: Manifest,
-}
-
-impl Image {
-    /// Bytes of config and layers.
-    pub(crate) fn blob_bytes(&self) -> u64 {
-        self.blobs.iter().map(|blob| blob.size).sum()
-    }
-
-    /// Another manifest over the same blobs, told apart by an annotation.
-    pub(crate) fn manifest_variant(&self, note: &str) -> Manifest {
-        manifest(&self.blobs, note)
     }
 }
 
@@ -149,16 +81,11 @@ impl Generator {
         Self { random: SmallRng::seed_from_u64(seed), pool: None }
     }
 
-    fn random_bytes(&mut self, length: usize) -> Bytes {
-        let mut bytes = vec![0; length];
-        self.random.fill_bytes(&mut bytes);
-        bytes.into()
-    }
-
     /// A small image: a config and three layers of 4 KiB.
-    pub(crate) fn small_image(&mut self) -> Image {
-        let layers: Vec<Blob> = (0..SMALL_LAYERS).map(|_| Blob::new(self.random_bytes(SMALL_LAYER_BYTES))).collect();
-        image(layers)
+    pub(crate) fn small_image(&mut self) -> Image<Blob> {
+        let layers: Vec<Blob> =
+            (0..SMALL_LAYERS).map(|_| Blob::from(random_bytes(&mut self.random, SMALL_LAYER_BYTES))).collect();
+        Image::of_layers(layers)
     }
 
     /// A blob of `size` bytes cut from a random pool; it needs no memory of its own.
@@ -166,12 +93,12 @@ impl Generator {
         let pool = match &self.pool {
             Some(pool) => pool.clone(),
             None => {
-                let pool = self.random_bytes(POOL_BYTES);
+                let pool = random_bytes(&mut self.random, POOL_BYTES);
                 self.pool = Some(pool.clone());
                 pool
             }
         };
-        let mut pieces = vec![self.random_bytes(64.min(size as usize))];
+        let mut pieces = vec![random_bytes(&mut self.random, 64.min(size as usize))];
         let mut left = size - pieces[0].len() as u64;
         let mut at = (self.random.next_u32() as usize % POOL_BYTES) & !(SLICE_BYTES - 1);
         while left > 0 {
@@ -184,67 +111,28 @@ impl Generator {
     }
 }
 
-/// An image over these layers.
-pub(crate) fn image(layers: Vec<Blob>) -> Image {
-    let diff_ids: Vec<&str> = layers.iter().map(|layer| layer.digest.as_str()).collect();
-    let config = json!({
-        "architecture": "amd64", "os": "linux", "config": {},
-        "rootfs": { "type": "layers", "diff_ids": diff_ids },
-    });
-    let mut blobs = vec![Blob::new(config.to_string())];
-    blobs.extend(layers);
-    let manifest = manifest(&blobs, "");
-    Image { blobs, manifest }
-}
-
-fn manifest(blobs: &[Blob], note: &str) -> Manifest {
-    let descriptor =
-        |media_type: &str, blob: &Blob| json!({ "mediaType": media_type, "digest": blob.digest, "size": blob.size });
-    let layers: Vec<_> = blobs[1..].iter().map(|layer| descriptor(LAYER_TYPE, layer)).collect();
-    let mut value = json!({
-        "schemaVersion": 2,
-        "mediaType": MANIFEST_TYPE,
-        "config": descriptor(CONFIG_TYPE, &blobs[0]),
-        "layers": layers,
-    });
-    if !note.is_empty() {
-        value["annotations"] = json!({ "registry-bench.note": note });
-    }
-    let body = Bytes::from(value.to_string());
-    Manifest { digest: digest(&body), body }
-}
-
 /// A digest that no registry holds.
 pub(crate) fn absent_digest(seed: u64, index: u64) -> String {
-    digest(format!("absent {seed} {index}").as_bytes())
+    sha256(format!("absent {seed} {index}").as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn collect(mut body: BlobBody) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        let mut context = Context::from_waker(std::task::Waker::noop());
-        while let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut body).poll_frame(&mut context) {
-            bytes.extend_from_slice(&frame.into_data().expect("data frame"));
-        }
-        bytes
-    }
-
     #[test]
     fn parts_of_a_large_blob_add_up_to_its_digest() {
         let blob = Generator::new(7).large_blob((3 << 20) + 17);
-        let whole = collect(blob.body());
+        let whole = blob.slices(0..blob.size).concat();
         assert_eq!(whole.len() as u64, blob.size);
-        assert_eq!(digest(&whole), blob.digest);
-        let (first, rest) = (collect(blob.part(0, 1_000_003)), collect(blob.part(1_000_003, blob.size - 1_000_003)));
+        assert_eq!(sha256(&whole), blob.digest);
+        let (first, rest) = (blob.slices(0..1_000_003).concat(), blob.slices(1_000_003..blob.size).concat());
         assert_eq!([first, rest].concat(), whole);
     }
 
     #[test]
     fn content_depends_on_the_seed_alone() {
-        let make = |seed| Generator::new(seed).small_image().manifest.digest;
+        let make = |seed| Generator::new(seed).small_image().digest;
         assert_eq!(make(1), make(1));
         assert_ne!(make(1), make(2));
     }

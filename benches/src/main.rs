@@ -3,10 +3,8 @@
 //! Trace of a comparison: `cli` → [`schedule::run`] → a [`workload::Case`] → [`measure::drive`] →
 //! [`registry::Session`] → [`report`]. Nothing here knows how any registry works inside.
 
-mod auth;
 mod cli;
 mod content;
-mod error;
 mod limits;
 mod measure;
 mod process;

@@ -11,10 +11,10 @@ use std::{
 
 use anyhow::{Result, anyhow};
 use hdrhistogram::Histogram;
+use registry_client::RequestError;
 use tokio::task::JoinSet;
 
 use crate::{
-    error::Mismatch,
     process::{Cost, Meter},
     registry::Registry,
 };
@@ -67,7 +67,7 @@ struct Share {
 
 /// Runs `operation(client, index)` under `load`; it answers the content bytes moved.
 ///
-/// Failures are counted. A [`Mismatch`] ends the round at once and is the answer.
+/// Failures are counted. Wrong content ends the round at once and is the answer.
 pub(crate) async fn drive<Operation, Running>(
     registry: &Registry,
     load: RoundSize,
@@ -140,7 +140,7 @@ where
                 share.bytes += bytes;
                 share.latencies.saturating_record(begun.elapsed().as_micros() as u64);
             }
-            Err(error) if error.chain().any(|cause| cause.is::<Mismatch>()) => return Err(error),
+            Err(error) if matches!(error.downcast_ref(), Some(RequestError::Wrong(_))) => return Err(error),
             Err(error) => {
                 share.errors += 1;
                 if share.error_texts.len() < ERRORS_KEPT {

@@ -3,18 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What a client knows about the end of its operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// Acknowledged.
-    Ok,
-    /// Refused: it had no effect and never will.
-    Failed,
-    /// No answer, or one that proves nothing: it may have had its effect, or may yet.
-    Unknown,
-    /// An answer with other content than was pushed. No fault excuses this.
-    Wrong,
-}
+pub use registry_client::Outcome;
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,14 +11,12 @@
 
 pub mod balancer;
 pub mod checkers;
-pub mod client;
 pub mod cluster;
 pub mod dev;
 pub mod disk;
 pub mod distribution;
 pub mod fixture;
 pub mod history;
-pub mod image;
 pub mod kubernetes;
 pub mod nemesis;
 pub mod offered;
@@ -31,3 +29,5 @@ pub mod tools;
 pub mod wait;
 pub mod webhooks;
 pub mod workload;
+
+pub use registry_client::{self as client, image};

@@ -22,7 +22,6 @@ mod node;
 mod node_setup;
 mod output;
 mod policy;
-mod registry_client;
 mod repository;
 mod retention;
 mod scrub;
@@ -31,7 +30,6 @@ mod serve;
 #[cfg(test)]
 mod surface_tests;
 mod tag;
-mod test_image;
 mod watch;
 
 use std::ffi::OsString;

@@ -42,12 +42,15 @@ fn without(folder: &str, forbidden: &[&str]) -> Result<()> {
 
 #[test]
 fn storage_knows_neither_raft_nor_http() -> Result<()> {
-    without("storage", &["flotilla", "flotilla-raft", "chaos-tests", "openraft", "actix-web", "reqwest", "kube"])
+    without(
+        "storage",
+        &["flotilla", "flotilla-raft", "chaos-tests", "registry-client", "openraft", "actix-web", "reqwest", "kube"],
+    )
 }
 
 #[test]
 fn raft_knows_neither_http_servers_nor_kubernetes_nor_the_store_behind_storage() -> Result<()> {
-    without("raft", &["flotilla", "chaos-tests", "sled", "actix-web", "kube"])
+    without("raft", &["flotilla", "chaos-tests", "registry-client", "sled", "actix-web", "kube"])
 }
 
 #[test]
@@ -59,6 +62,12 @@ fn the_node_reaches_consensus_and_rows_only_through_our_crates() -> Result<()> {
 fn chaos_tests_sees_only_what_clients_and_operators_see() -> Result<()> {
     without("chaos-tests", &OURS)?;
     without("chaos-tests", &["sled", "openraft", "actix-web", "kube"])
+}
+
+#[test]
+fn the_client_and_the_benchmarks_see_a_registry_from_outside() -> Result<()> {
+    without("client", &OURS)?;
+    without("benches", &["flotilla", "flotilla-raft", "flotilla-storage"])
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::{Cluster, Options};
-use chaos_tests::image::{random_bytes, sha256};
+use registry_client::image::{random_bytes, sha256};
+use registry_client::{Client, Way};
 
 use super::{manifest, median, put_all, ratio};
 

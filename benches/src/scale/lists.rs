@@ -1,8 +1,8 @@
 //! Pages of lists.
 
-use chaos_tests::client::Method;
 use chaos_tests::cluster::{Cluster, Options};
-use chaos_tests::image::sha256;
+use registry_client::Method;
+use registry_client::image::sha256;
 use serde_json::json;
 
 use super::{in_turns, manifest, page, put_all, ratio};

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use chaos_tests::client::{Client, Reply};
 use clap::Subcommand;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use registry_client::{Client, Reply};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Growth {

@@ -1,10 +1,10 @@
 //! Pages of referrers.
 
 use bytes::Bytes;
-use chaos_tests::client::Client;
 use chaos_tests::cluster::{Cluster, Options};
-use chaos_tests::image::{OCI_CONFIG, OCI_MANIFEST, descriptor, sha256};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use registry_client::Client;
+use registry_client::image::{OCI_CONFIG, OCI_MANIFEST, descriptor, sha256};
 use serde_json::json;
 
 use super::{in_turns, ratio, text};
@@ -16,7 +16,7 @@ pub(crate) async fn run(many: usize, few: usize) -> anyhow::Result<()> {
     let cluster = Cluster::start(Options::default()).await?;
     let client = cluster.client();
     let config = Bytes::from_static(b"{}");
-    client.push_blob(REPOSITORY, &config, chaos_tests::client::Way::Put).await?;
+    client.push_blob(REPOSITORY, &config, registry_client::Way::Put).await?;
     let mut lists = Vec::new();
     for (name, count) in [("few", few), ("many", many)] {
         let subject = Bytes::from(json!({"schemaVersion": 2, "name": name}).to_string());

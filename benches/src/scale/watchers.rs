@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use chaos_tests::client::{Client, plain_http};
 use chaos_tests::cluster::{Cluster, Options};
 use futures::StreamExt as _;
+use registry_client::{Client, plain_http};
 use tokio::task::JoinSet;
 
 use super::{KIND, manifest};

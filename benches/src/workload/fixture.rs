@@ -6,11 +6,11 @@ use std::{
 };
 
 use anyhow::{Result, bail};
+use registry_client::{Way, image::Image};
 
 use super::Plan;
 use crate::{
-    cli::UploadStyle,
-    content::{Blob, Image},
+    content::Blob,
     measure::{Tally, drive},
     registry::Registry,
 };
@@ -22,7 +22,7 @@ pub(crate) struct Fixture {
     /// Where they are.
     pub(crate) repository: String,
     /// The images.
-    pub(crate) images: Vec<Image>,
+    pub(crate) images: Vec<Image<Blob>>,
     done: Mutex<HashSet<String>>,
 }
 
@@ -39,7 +39,7 @@ impl Fixture {
     }
 
     /// These images in `repository`.
-    pub(crate) fn of(repository: String, images: Vec<Image>) -> Arc<Self> {
+    pub(crate) fn of(repository: String, images: Vec<Image<Blob>>) -> Arc<Self> {
         Arc::new(Self { repository, images, done: Mutex::default() })
     }
 
@@ -54,7 +54,7 @@ impl Fixture {
             let (fixture, session) = (fixture.clone(), target.session());
             async move {
                 let image = &fixture.images[index as usize];
-                session.push_image(&fixture.repository, &tag(index), image, UploadStyle::PostPut).await?;
+                session.push_image(&fixture.repository, &tag(index), image, Way::Put).await?;
                 Ok(0)
             }
         })
@@ -67,7 +67,7 @@ impl Fixture {
     pub(crate) async fn verify(&self, registry: &Arc<Registry>) -> Result<()> {
         for session in registry.each_node() {
             for (index, image) in (0..).zip(&self.images) {
-                session.get_manifest(&self.repository, &tag(index), &image.manifest.digest).await?;
+                session.get_manifest(&self.repository, &tag(index), &image.digest).await?;
                 for blob in &image.blobs {
                     session.pull_blob(&self.repository, blob, true).await?;
                 }

@@ -89,7 +89,7 @@ impl Case for Manifests {
             async move {
                 let repository = &fixture.repository;
                 let number = index % fixture.images.len() as u64;
-                let digest = &fixture.images[number as usize].manifest.digest;
+                let digest = &fixture.images[number as usize].digest;
                 match read {
                     Read::GetByTag => {
                         session.get_manifest(repository, &fixture::tag(number), digest).await?;

@@ -54,19 +54,19 @@ impl Case for Mixed {
         let mut generator = self.plan.generator(&format!("{} {} {round}", self.name(), registry.label));
         let pushes: Arc<[_]> = (0..load.count.div_ceil(PUSH_EACH)).map(|_| generator.small_image()).collect();
         let (fixture, target) = (self.fixture.clone(), registry.clone());
-        let (style, hash, clients) = (self.plan.args.upload, self.plan.hash_inline(), self.clients);
+        let (way, hash, clients) = (self.plan.args.upload.way(), self.plan.hash_inline(), self.clients);
         drive(registry, load, move |_, index| {
             let (fixture, pushes, session) = (fixture.clone(), pushes.clone(), target.session());
             async move {
                 let repository = &fixture.repository;
                 if index % PUSH_EACH == 0 {
                     let image = &pushes[(index / PUSH_EACH) as usize];
-                    session.push_image(repository, &format!("c{clients}-r{round}-{index}"), image, style).await?;
+                    session.push_image(repository, &format!("c{clients}-r{round}-{index}"), image, way).await?;
                     return Ok(image.blob_bytes());
                 }
                 let number = index % fixture.images.len() as u64;
                 let image = &fixture.images[number as usize];
-                session.get_manifest(repository, &fixture::tag(number), &image.manifest.digest).await?;
+                session.get_manifest(repository, &fixture::tag(number), &image.digest).await?;
                 let mut bytes = 0;
                 for blob in &image.blobs {
                     bytes += session.pull_blob(repository, blob, hash).await?;

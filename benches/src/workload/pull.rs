@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use async_trait::async_trait;
+use registry_client::image::Image;
 
 use super::{
     Case, Plan, Unit,
     fixture::{self, Fixture},
 };
 use crate::{
-    content::image,
     measure::{Tally, drive},
     registry::Registry,
 };
@@ -43,7 +43,7 @@ pub(crate) fn small(plan: &Arc<Plan>) -> Vec<Box<dyn Case>> {
 /// Pulls of one large layer by 1 and 16 clients.
 pub(crate) fn large(plan: &Arc<Plan>) -> Vec<Box<dyn Case>> {
     let blob = plan.generator("pull-large").large_blob(plan.args.large_mib << 20);
-    let fixture = Fixture::of(plan.repository("pull-large"), vec![image(vec![blob])]);
+    let fixture = Fixture::of(plan.repository("pull-large"), vec![Image::of_layers(vec![blob])]);
     let case = |clients: usize| Pull {
         plan: plan.clone(),
         name: "pull-large",
@@ -82,7 +82,7 @@ impl Case for Pull {
                 let number = index % fixture.images.len() as u64;
                 let image = &fixture.images[number as usize];
                 let repository = &fixture.repository;
-                session.get_manifest(repository, &fixture::tag(number), &image.manifest.digest).await?;
+                session.get_manifest(repository, &fixture::tag(number), &image.digest).await?;
                 let mut bytes = 0;
                 for blob in &image.blobs {
                     bytes += session.pull_blob(repository, blob, hash).await?;

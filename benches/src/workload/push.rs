@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use async_trait::async_trait;
+use registry_client::Way;
 
 use super::{Case, Plan, Unit, fixture};
 use crate::{
-    cli::UploadStyle,
     measure::{Tally, drive},
     registry::Registry,
 };
@@ -52,13 +52,13 @@ impl Case for Small {
         let images: Arc<[_]> = (0..load.count).map(|_| generator.small_image()).collect();
         let repositories: Arc<[String]> = self.repositories().into();
         let tag = move |index: u64, clients: usize| format!("c{clients}-r{round}-{index}");
-        let (style, clients) = (self.plan.args.upload, self.clients);
+        let (way, clients) = (self.plan.args.upload.way(), self.clients);
         let (work, names, target) = (images.clone(), repositories.clone(), registry.clone());
         let tally = drive(registry, load, move |_, index| {
             let (work, names, session) = (work.clone(), names.clone(), target.session());
             async move {
                 let image = &work[index as usize];
-                session.push_image(&names[(index % REPOSITORIES) as usize], &tag(index, clients), image, style).await?;
+                session.push_image(&names[(index % REPOSITORIES) as usize], &tag(index, clients), image, way).await?;
                 Ok(image.blob_bytes())
             }
         })
@@ -69,7 +69,7 @@ impl Case for Small {
                 let (session, image) = (registry.session(), &images[index]);
                 let repository = &repositories[index % repositories.len()];
                 session
-                    .get_manifest(repository, &tag(index as u64, clients), &image.manifest.digest)
+                    .get_manifest(repository, &tag(index as u64, clients), &image.digest)
                     .await
                     .context("reading back an acknowledged push")?;
                 for blob in &image.blobs {
@@ -110,16 +110,13 @@ impl Case for Large {
         let mut generator = self.plan.generator(&format!("{} {} {round}", self.name(), registry.label));
         let blobs: Arc<[_]> = (0..load.count).map(|_| generator.large_blob(self.plan.args.large_mib << 20)).collect();
         let repository: Arc<str> = self.plan.repository("push-large").into();
-        let chunk = self.chunked.then_some(self.plan.args.chunk_mib << 20);
+        let way = if self.chunked { Way::Chunks(usize::try_from(self.plan.args.chunk_mib << 20)?) } else { Way::Put };
         let (work, name, target) = (blobs.clone(), repository.clone(), registry.clone());
         let tally = drive(registry, load, move |_, index| {
             let (work, name, session) = (work.clone(), name.clone(), target.session());
             async move {
                 let blob = &work[index as usize];
-                match chunk {
-                    Some(chunk) => session.push_blob_chunked(&name, blob, chunk).await?,
-                    None => session.push_blob(&name, blob, UploadStyle::PostPut).await?,
-                }
+                session.push_blob(&name, blob, way).await?;
                 Ok(blob.size)
             }
         })

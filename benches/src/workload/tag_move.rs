@@ -58,7 +58,7 @@ impl Case for TagMove {
         let load = self.plan.load(self.clients, if self.clients == 1 { 500 } else { 4000 });
         let image = &self.fixture.images[0];
         let manifests: Arc<[_]> = (0..load.count)
-            .map(|index| image.manifest_variant(&format!("{} {} {round} {index}", registry.label, self.clients)))
+            .map(|index| image.variant(&format!("{} {} {round} {index}", registry.label, self.clients)))
             .collect();
         let turns: Arc<[AtomicU64]> = (0..self.clients).map(|_| AtomicU64::new(0)).collect();
         let last: Arc<Mutex<HashMap<String, Option<String>>>> = Arc::default();

@@ -7,13 +7,13 @@ use std::sync::{
 
 use anyhow::{Result, bail};
 use async_trait::async_trait;
+use registry_client::RequestError;
 
 use super::{
     Case, Plan, Unit,
     fixture::{self, Fixture, no_errors},
 };
 use crate::{
-    error::Mismatch,
     measure::{Tally, drive},
     registry::Registry,
 };
@@ -69,8 +69,7 @@ impl Case for TagListing {
         let tally = drive(registry, self.plan.unlimited(PREPARING_CLIENTS, self.plan.args.tags), move |_, index| {
             let (fixture, session) = (fixture.clone(), target.session());
             async move {
-                let manifest = &fixture.images[0].manifest;
-                session.put_manifest(&fixture.repository, &fixture::tag(index), manifest).await?;
+                session.put_manifest(&fixture.repository, &fixture::tag(index), &fixture.images[0]).await?;
                 Ok(0)
             }
         })
@@ -100,7 +99,7 @@ impl Case for TagListing {
                 }
                 if part == ListedPages::Walk {
                     while let Some(next) = answer.next {
-                        answer = session.tags_at(repository, next).await?;
+                        answer = session.tags_at(repository, &next).await?;
                         received.append(&mut answer.tags);
                         if received.len() as u64 > tags {
                             bail!("more tags than were made");
@@ -142,14 +141,16 @@ fn check(mut received: Vec<String>, start: u64, wanted: u64, all: u64, seen: &Od
     let ignored = received.len() as u64 == all && all != wanted;
     let (start, wanted) = if ignored { (0, all) } else { (start, wanted) };
     if received.len() as u64 != wanted {
-        return Err(Mismatch(format!("{} tags instead of {wanted}", received.len())).into());
+        return Err(RequestError::Wrong(format!("{} tags instead of {wanted}", received.len())).into());
     }
     if !received.is_sorted() {
         seen.unordered.store(true, Ordering::Relaxed);
         received.sort_unstable();
     }
     match received.iter().zip(start..).find(|(tag, index)| **tag != fixture::tag(*index)) {
-        Some((tag, index)) => Err(Mismatch(format!("tag {tag} where {} belongs", fixture::tag(index))).into()),
+        Some((tag, index)) => {
+            Err(RequestError::Wrong(format!("tag {tag} where {} belongs", fixture::tag(index))).into())
+        }
         None => Ok(()),
     }
 }

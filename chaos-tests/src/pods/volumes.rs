@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::container::{Pod, list, text};
 use super::{HOST, Machine, PACE};
-use crate::client::{Method, Problem};
+use crate::client::{Method, RequestError};
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -146,13 +146,13 @@ impl Machine {
     }
 
     /// An object, if it exists.
-    pub(super) async fn object(&self, path: &str) -> Result<Option<Value>, Problem> {
+    pub(super) async fn object(&self, path: &str) -> Result<Option<Value>, RequestError> {
         let reply = self.api.get(path).await?.expect(&[200, 404])?;
         Ok((reply.status == 200).then(|| reply.json()))
     }
 
     /// Sends an object, or a merge patch.
-    pub(super) async fn send(&self, method: Method, path: &str, object: &Value) -> Result<Value, Problem> {
+    pub(super) async fn send(&self, method: Method, path: &str, object: &Value) -> Result<Value, RequestError> {
         let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let reply = self.api.send(method, path, &[("content-type", kind)], Bytes::from(object.to_string())).await?;
         Ok(reply.expect(&[200, 201])?.json())

@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use serde_json::json;
 
 use super::{MIB, small_disks};
-use crate::client::{Problem, Pushed, Way};
+use crate::client::{Pushed, RequestError, Way};
 use crate::cluster::{Cluster, Options};
 use crate::image::{Image, random_bytes};
 use crate::nemesis::kill_all;
@@ -127,7 +127,7 @@ async fn build(
 }
 
 /// Whether the push was refused for want of space, or because something of it was deleted.
-fn is_refused(problem: &Problem) -> bool {
+fn is_refused(problem: &RequestError) -> bool {
     matches!(problem.status(), Some(400 | 403)) || problem.to_string().contains("disk is nearly full")
 }
 

@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use serde_json::json;
 use std::sync::Mutex;
 
-use crate::client::{Client, Problem, Pushed, Way};
+use crate::client::{Client, Pushed, RequestError, Way};
 use crate::cluster::{Cluster, Node, Options};
 use crate::image::{Image, OCI_MANIFEST, random_bytes, sha256};
 use crate::nemesis;
@@ -131,7 +131,7 @@ impl Worker<'_> {
             let image = Image::of(config, chosen.to_vec());
             match self.push(repository, number, &image).await {
                 Ok(pushed) => acknowledged.extend(pushed),
-                Err(problem @ Problem::Wrong(_)) => return Err(problem.into()),
+                Err(problem @ RequestError::Wrong(_)) => return Err(problem.into()),
                 Err(_) if self.faults => {
                     self.tally.unknown.lock().expect("no thread panics with it").push(image);
                     // As clients do before they try again.
@@ -142,7 +142,7 @@ impl Worker<'_> {
         }
     }
 
-    async fn push(&mut self, repository: &str, number: usize, image: &Image) -> Result<Option<Pushed>, Problem> {
+    async fn push(&mut self, repository: &str, number: usize, image: &Image) -> Result<Option<Pushed>, RequestError> {
         for blob in &image.blobs {
             let path = format!("/v2/{repository}/blobs/{}", sha256(blob));
             match self.client.head(&path).await?.expect(&[200, 404])?.status {
@@ -156,7 +156,7 @@ impl Worker<'_> {
         let put = put.expect(&[201, 400])?;
         if put.status == 400 {
             if put.codes().iter().any(|code| code != "MANIFEST_BLOB_UNKNOWN") {
-                return Err(Problem::Wrong(format!("{} {}", put.request, put.text())));
+                return Err(RequestError::Wrong(format!("{} {}", put.request, put.text())));
             }
             self.tally.told.fetch_add(1, Ordering::Relaxed);
             return Ok(None);
@@ -164,7 +164,7 @@ impl Worker<'_> {
         let pushed = Pushed { repository: repository.to_owned(), tag, digest: image.digest.clone() };
         if !self.faults {
             let verified = self.client.verify(&pushed).await;
-            verified.map_err(|problem| Problem::Wrong(format!("right after its 201: {problem}")))?;
+            verified.map_err(|problem| RequestError::Wrong(format!("right after its 201: {problem}")))?;
         }
         if self.random.random_bool(0.3) {
             return Ok(Some(pushed));

@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use tokio::task::JoinSet;
 
 use super::{Tags, random};
-use crate::client::{Client, Problem, Pushed};
+use crate::client::{Client, Pushed, RequestError};
 use crate::cluster::{Cluster, Node};
 use crate::history::{Action, History, Operation, Outcome};
 
@@ -111,7 +111,7 @@ async fn pull<'a>(
     problem.map(|problem| (node, put, format!("{name}: {problem}")))
 }
 
-async fn pull_by(client: &Client, history: &History, node: &str, put: &Operation) -> Option<Problem> {
+async fn pull_by(client: &Client, history: &History, node: &str, put: &Operation) -> Option<RequestError> {
     let pushed = Pushed {
         repository: put.repository.clone(),
         tag: put.tag.clone(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::task::JoinSet;
 
-use crate::client::{Client, Problem, Way};
+use crate::client::{Client, RequestError, Way};
 use crate::cluster::Cluster;
 use crate::history::{Action, History, Operation, Outcome};
 use crate::image::Image;
@@ -93,7 +93,7 @@ impl Pushes {
     }
 }
 
-fn note(problems: &Mutex<BTreeMap<String, u64>>, problem: &Problem) {
+fn note(problems: &Mutex<BTreeMap<String, u64>>, problem: &RequestError) {
     let kind = match problem.status() {
         Some(status) => format!("status {status}"),
         None => "no answer".to_owned(),

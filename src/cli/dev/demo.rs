@@ -1,11 +1,10 @@
 //! The demo: pushes an image to one node and pulls it from the others.
 
 use anyhow::Context as _;
+use registry_client::image::Image;
+use registry_client::{Client, Way};
 
 use super::home::DescribedNode;
-use crate::cli::api::Node;
-use crate::cli::registry_client::{NamedUrl, Pull, RegistryClient, TagName, Trouble};
-use crate::cli::test_image::TestImage;
 
 /// The name of the image.
 pub(super) const REPOSITORY: &str = "flotilla/demo";
@@ -13,17 +12,13 @@ pub(super) const TAG: &str = "latest";
 
 /// Pushes the image to the first node and pulls it by tag from each of the others. Returns a summary.
 pub(super) async fn run(nodes: Vec<DescribedNode>) -> anyhow::Result<String> {
-    let nodes = nodes.into_iter().map(|node| NamedUrl { name: node.name, url: node.url }).collect();
+    let (first, others) = nodes.split_first().context("there are no nodes")?;
     // The demo only runs if nobody has to log in.
-    let registry = RegistryClient::new(nodes, &Node::default())?;
-    let (first, others) = registry.nodes().split_first().context("there are no nodes")?;
-    let image = TestImage::with_layer(layer()?.into());
-    let place = TagName { repository: REPOSITORY.to_owned(), tag: TAG.to_owned() };
-    let failed = |Trouble { reason, .. }| anyhow::anyhow!(reason);
-    registry.only(0).push(0, &place, &image).await.map_err(failed)?;
-    let pull = Pull { repository: REPOSITORY, reference: TAG, digest: &image.digest, blobs: &image.blobs() };
-    for node in 1..=others.len() {
-        registry.only(node).pull(0, &pull).await.map_err(failed)?;
+    let client = |node: &DescribedNode| Client::new(vec![node.url.clone()]);
+    let image = Image::of_layers(vec![layer()?.into()]);
+    let pushed = client(first).push(REPOSITORY, TAG, &image, Way::Put).await?;
+    for node in others {
+        client(node).verify(&pushed).await?;
     }
     let pushed = format!("Pushed {REPOSITORY}:{TAG} ({}) to {}", image.digest, first.url);
     Ok(match others.len() {

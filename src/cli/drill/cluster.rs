@@ -6,9 +6,9 @@ use anyhow::{Context as _, anyhow, ensure};
 use futures::future::join_all;
 use tokio::time::timeout;
 
+use super::failover::FailoverClient;
 use crate::api::status::{ClusterStatus, Role, Verdict};
 use crate::cli::api::Node;
-use crate::cli::registry_client::{NamedUrl, RegistryClient};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -16,7 +16,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// Asks all nodes for the state of the cluster.
 pub(super) struct Observer {
     /// The client of the nodes that the drill sends requests to.
-    pub(super) registry: RegistryClient,
+    pub(super) registry: FailoverClient,
 }
 
 impl Observer {
@@ -27,18 +27,16 @@ impl Observer {
     /// No node answers, or the user may not see the state of the cluster.
     pub(super) async fn new(named: &Node) -> anyhow::Result<Self> {
         let (status, _): (ClusterStatus, _) = named.get("/api/v1/cluster").await?;
-        let node =
-            |name: &str, url: &str| NamedUrl { name: name.to_owned(), url: url.trim_end_matches('/').to_owned() };
-        let members = status.nodes.iter().map(|member| node(&member.name, &member.url)).collect();
-        if let Ok(registry) = RegistryClient::new(members, named) {
+        let members = status.nodes.iter().map(|member| (member.name.as_str(), member.url.as_str()));
+        if let Ok(registry) = FailoverClient::new(members, named) {
             let members = Self { registry };
             let are_members = timeout(ANSWER_WITHIN, members.registry.is_in(&status.cluster_id)).await;
             if are_members == Ok(true) && members.statuses().await.iter().all(Result::is_ok) {
                 return Ok(members);
             }
         }
-        let nodes = named.urls().iter().map(|url| node(url.authority(), url.as_str())).collect();
-        Ok(Self { registry: RegistryClient::new(nodes, named)? })
+        let nodes = named.urls().iter().map(|url| (url.authority(), url.as_str()));
+        Ok(Self { registry: FailoverClient::new(nodes, named)? })
     }
 
     /// Waits until every node reports a healthy cluster. Returns the number of voters.
@@ -73,12 +71,12 @@ impl Observer {
         let asked = self.registry.nodes().iter().enumerate().map(async |(number, node)| {
             let there = self.registry.only(number);
             let answer = timeout(ANSWER_WITHIN, async {
-                there.get("/readyz").await?;
-                there.get("/api/v1/cluster").await
+                there.get(0, "/readyz").await?;
+                there.get(0, "/api/v1/cluster").await
             });
             let answer = answer.await.with_context(|| format!("{} does not answer", node.name))?;
             let answer = answer.map_err(|trouble| anyhow!("{}: {}", node.name, trouble.reason))?;
-            serde_json::from_slice(&answer).with_context(|| format!("cannot parse the response of {}", node.name))
+            serde_json::from_slice(&answer.body).with_context(|| format!("cannot parse the response of {}", node.name))
         });
         join_all(asked).await
     }

@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use registry_client::Outcome;
+
+use super::failover::Trouble;
 use super::report::{Gap, Latency, MAX_EXAMPLES, Operations, TroubleSeen, millis};
-use crate::cli::registry_client::{Outcome, Trouble};
 
 /// The kinds of operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +130,7 @@ impl Figures {
             Err(trouble) => {
                 match trouble.outcome {
                     Outcome::Unknown => tally.unknown += 1,
-                    Outcome::Failed | Outcome::Ok => tally.failed += 1,
+                    Outcome::Failed | Outcome::Wrong | Outcome::Ok => tally.failed += 1,
                 }
                 if self.troubles.len() < MAX_EXAMPLES {
                     let seen =

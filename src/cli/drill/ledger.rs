@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use rand::Rng;
+use registry_client::Outcome;
+use registry_client::image::{Image, Payload};
 
-use crate::cli::registry_client::{Outcome, TagName};
-use crate::cli::test_image::TestImage;
+use super::failover::TagName;
 
 /// More than the load can push in the longest drill. At this limit the drill ends, because it could not check all
 /// pushes.
@@ -17,7 +18,7 @@ pub(super) struct Pushed {
     pub(super) place: TagName,
     /// The digest of the manifest.
     pub(super) digest: String,
-    pub(super) blobs: [String; 2],
+    pub(super) blobs: Vec<String>,
 }
 
 /// All pushes.
@@ -30,12 +31,13 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Adds a push that has ended.
-    pub(super) fn add(&mut self, place: TagName, image: &TestImage, outcome: Outcome) {
-        let pushed = Pushed { place, digest: image.digest.clone(), blobs: image.blobs() };
+    pub(super) fn add(&mut self, place: TagName, image: &Image, outcome: Outcome) {
+        let pushed =
+            Pushed { place, digest: image.digest.clone(), blobs: image.blobs.iter().map(Payload::digest).collect() };
         match outcome {
             Outcome::Ok => self.acknowledged.push(pushed),
             Outcome::Unknown => self.doubtful.push(pushed),
-            Outcome::Failed => {}
+            Outcome::Failed | Outcome::Wrong => {}
         }
     }
 
@@ -71,7 +73,7 @@ mod tests {
         for outcome in [Outcome::Failed, Outcome::Unknown, Outcome::Ok] {
             let place =
                 TagName { repository: format!("drill/{outcome:?}").to_lowercase(), tag: format!("{outcome:?}") };
-            ledger.add(place, &TestImage::random(&mut random), outcome);
+            ledger.add(place, &Image::mixed(&mut random), outcome);
         }
         assert_eq!(ledger.any(&mut random).expect("one is acknowledged").place.tag, "Ok");
         assert_eq!(ledger.acknowledged().len(), 1);

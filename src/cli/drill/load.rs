@@ -10,17 +10,21 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng as _};
+use registry_client::Outcome;
+use registry_client::image::{Image, random_bytes, sha256};
 use tokio::task::JoinSet;
 
+use super::failover::{FailoverClient, Pull, TagName, Trouble};
 use super::figures::{Figures, OperationKind, Phase};
 use super::ledger::{Ledger, Pushed};
 use super::moving_tag::MovingTag;
-use crate::cli::registry_client::{Outcome, Pull, RegistryClient, TagName, Trouble};
-use crate::cli::test_image::{TestImage, digest};
 
 const PUSHERS: usize = 4;
 const PULLERS: usize = 3;
 const READERS: usize = 2;
+
+/// More than 12 KiB, so that the nodes store the layer as a file and not in their state.
+const LAYER_BYTES: usize = 64 * 1024;
 
 /// The name of the moving tag, and of its repository.
 const MOVING: &str = "moving";
@@ -32,7 +36,7 @@ const OPERATION_WITHIN: Duration = Duration::from_secs(60);
 pub(super) struct Rehearsal {
     /// The random id of this drill. Its repositories are `drill/<run>/…`.
     pub(super) run: String,
-    pub(super) registry: RegistryClient,
+    pub(super) registry: FailoverClient,
     began: Instant,
     pub(super) figures: Mutex<Figures>,
     pub(super) ledger: Mutex<Ledger>,
@@ -57,15 +61,15 @@ enum LoadClient {
 
 /// What a client does next.
 enum Operation {
-    Push { place: TagName, image: TestImage },
+    Push { place: TagName, image: Image },
     Pull { pushed: Pushed, by_tag: bool },
     List { repository: String },
-    MoveTag { image: TestImage },
+    MoveTag { image: Image },
     ReadTag,
 }
 
 impl Rehearsal {
-    pub(super) fn begin(registry: RegistryClient) -> Self {
+    pub(super) fn begin(registry: FailoverClient) -> Self {
         Self {
             run: format!("{:08x}", rand::random::<u32>()),
             registry,
@@ -137,7 +141,7 @@ impl Rehearsal {
         }
     }
 
-    async fn move_tag(&self, first: usize, image: &TestImage) -> Result<bool, Trouble> {
+    async fn move_tag(&self, first: usize, image: &Image) -> Result<bool, Trouble> {
         let place = TagName { repository: self.repository(MOVING), tag: MOVING.to_owned() };
         self.tag.lock().sent(image.digest.clone());
         match self.registry.put_manifest(first, &place, image).await {
@@ -153,8 +157,8 @@ impl Rehearsal {
         let floor = self.tag.lock().floor();
         let read = self.registry.only(node).manifest(0, &repository, MOVING).await;
         let (shown, warned) = match read {
-            Ok((manifest, warned)) => (Some(digest(&manifest)), warned),
-            Err(trouble) if trouble.status.is_some_and(|status| status == 404) => (None, false),
+            Ok(reply) => (Some(sha256(&reply.body)), reply.header("warning").is_some()),
+            Err(trouble) if trouble.status == Some(404) => (None, false),
             // This node cannot respond, so ask another one, as a client would.
             Err(_) => return self.registry.manifest(node + 1, &repository, MOVING).await.map(drop),
         };
@@ -200,14 +204,14 @@ impl LoadClient {
     }
 
     /// The next operation; `None` if there is nothing to do yet.
-    fn plan(self, rehearsal: &Rehearsal, number: usize, base: &TestImage, random: &mut StdRng) -> Option<Operation> {
+    fn plan(self, rehearsal: &Rehearsal, number: usize, base: &Image, random: &mut StdRng) -> Option<Operation> {
         match self {
             Self::Pusher(pusher) => {
                 let place = TagName {
                     repository: rehearsal.repository(format_args!("app-{pusher}")),
                     tag: format!("t{number}"),
                 };
-                Some(Operation::Push { place, image: TestImage::random(random) })
+                Some(Operation::Push { place, image: new_image(random) })
             }
             Self::Puller => {
                 let pushed = rehearsal.ledger.lock().any(random)?;
@@ -217,14 +221,14 @@ impl LoadClient {
                 let pushed = rehearsal.ledger.lock().any(random)?;
                 Some(Operation::List { repository: pushed.place.repository })
             }
-            Self::Mover => Some(Operation::MoveTag { image: base.with_version(rehearsal.tag.lock().next()) }),
+            Self::Mover => Some(Operation::MoveTag { image: base.variant(&rehearsal.tag.lock().next().to_string()) }),
             Self::Reader => rehearsal.tag.lock().floor().map(|_| Operation::ReadTag),
         }
     }
 
     async fn work(self, rehearsal: &Rehearsal, over: &AtomicBool) -> anyhow::Result<()> {
         let mut random = StdRng::from_os_rng();
-        let base = TestImage::random(&mut random);
+        let base = new_image(&mut random);
         let mut number = 0;
         while !over.load(Ordering::Relaxed) {
             if let Some(operation) = self.plan(rehearsal, number, &base, &mut random) {
@@ -273,6 +277,11 @@ impl Load {
             Some(Err(error)) => anyhow::Error::from(error).context("a client of the load"),
         }
     }
+}
+
+/// An image that no registry has yet.
+fn new_image(random: &mut StdRng) -> Image {
+    Image::of_layers(vec![random_bytes(random, LAYER_BYTES)])
 }
 
 fn given_up(operation: &Operation) -> Trouble {

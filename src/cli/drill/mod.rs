@@ -5,6 +5,7 @@
 //! healthy again, reads everything back ([`read_back`]), and compares the [`figures`] with the [`objectives`].
 
 mod cluster;
+mod failover;
 mod figures;
 mod ledger;
 mod load;

@@ -4,8 +4,9 @@
 //! must return that version or a later one (I2), unless the response warns that it may be stale. A version with an
 //! unknown outcome may take effect at any time after it was sent, so a read that returns it proves nothing.
 
+use registry_client::Outcome;
+
 use super::report::{MAX_EXAMPLES, TagReads};
-use crate::cli::registry_client::Outcome;
 
 /// More moves than the longest drill makes.
 const MAX_VERSIONS: usize = 100_000;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use tokio::time::Instant;
 
+use super::failover::{FailoverClient, Pull, Trouble};
 use super::ledger::Pushed;
 use super::load::Rehearsal;
 use super::report::{MAX_EXAMPLES, ReadBack};
-use crate::cli::registry_client::{Pull, RegistryClient, Trouble};
 
 const AT_ONCE: usize = 16;
 /// A push that cannot be read within this time is lost.
@@ -23,7 +23,7 @@ pub(super) async fn read_back(rehearsal: &Rehearsal) -> ReadBack {
     let pushes = rehearsal.ledger.lock().acknowledged();
     let nodes = rehearsal.registry.nodes();
     let deadline = Instant::now() + PATIENCE;
-    let readers: Vec<RegistryClient> = (0..nodes.len()).map(|node| rehearsal.registry.only(node)).collect();
+    let readers: Vec<FailoverClient> = (0..nodes.len()).map(|node| rehearsal.registry.only(node)).collect();
     let all = pushes.iter().enumerate().flat_map(|(number, pushed)| {
         readers.iter().zip(nodes).map(move |(reader, node)| (number, pushed, reader, &node.name))
     });
@@ -45,7 +45,7 @@ pub(super) async fn read_back(rehearsal: &Rehearsal) -> ReadBack {
     }
 }
 
-async fn patiently(reader: &RegistryClient, pushed: &Pushed, deadline: Instant) -> Result<(), Trouble> {
+async fn patiently(reader: &FailoverClient, pushed: &Pushed, deadline: Instant) -> Result<(), Trouble> {
     loop {
         match read(reader, pushed).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
@@ -54,7 +54,7 @@ async fn patiently(reader: &RegistryClient, pushed: &Pushed, deadline: Instant) 
     }
 }
 
-async fn read(reader: &RegistryClient, pushed: &Pushed) -> Result<(), Trouble> {
+async fn read(reader: &FailoverClient, pushed: &Pushed) -> Result<(), Trouble> {
     let by = |reference, blobs| Pull { repository: &pushed.place.repository, reference, digest: &pushed.digest, blobs };
     reader.pull(0, &by(&pushed.digest, &pushed.blobs[..])).await?;
     reader.pull(0, &by(&pushed.place.tag, &[])).await

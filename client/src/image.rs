@@ -1,5 +1,7 @@
 //! Images made of random bytes, and digests.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -13,12 +15,18 @@ pub const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 pub const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 /// Media type of a layer.
 pub const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
+const OCI_PLAIN_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 /// What a client asks for that takes any manifest.
 pub const ANY_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.v2+json, */*";
 
 /// `sha256:…` of the bytes.
 pub fn sha256(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+    finish(Sha256::new_with_prefix(bytes))
+}
+
+/// `sha256:…` of what was hashed.
+pub fn finish(hasher: Sha256) -> String {
+    format!("sha256:{}", hex::encode(hasher.finalize()))
 }
 
 /// `sha512:…` of the bytes.
@@ -38,30 +46,87 @@ pub fn descriptor(media_type: &str, bytes: &[u8]) -> Value {
     json!({"mediaType": media_type, "digest": sha256(bytes), "size": bytes.len()})
 }
 
+/// The content of a blob.
+pub trait Payload: Clone + Sync {
+    /// `sha256:…` of the content.
+    fn digest(&self) -> String;
+    /// The size in bytes.
+    fn size(&self) -> u64;
+    /// A part of it as the body of a request.
+    fn body(&self, part: Range<u64>) -> reqwest::Body;
+}
+
+impl Payload for Bytes {
+    fn digest(&self) -> String {
+        sha256(self)
+    }
+
+    fn size(&self) -> u64 {
+        self.len() as u64
+    }
+
+    fn body(&self, part: Range<u64>) -> reqwest::Body {
+        self.slice(part.start as usize..part.end as usize).into()
+    }
+}
+
 /// A manifest and everything that it names.
 #[derive(Clone, Debug)]
-pub struct Image {
+pub struct Image<B = Bytes> {
     /// Config first, then layers.
-    pub blobs: Vec<Bytes>,
+    pub blobs: Vec<B>,
     /// The bytes of the manifest.
     pub manifest: Bytes,
     /// The manifest's digest.
     pub digest: String,
 }
 
-impl Image {
-    /// An image of these blobs.
-    pub fn of(config: Bytes, layers: Vec<Bytes>) -> Self {
-        let described: Vec<Value> = layers.iter().map(|layer| descriptor(OCI_LAYER, layer)).collect();
+impl<B: Payload + From<Bytes>> Image<B> {
+    /// An image of uncompressed layers, with a config that container runtimes on this machine accept.
+    pub fn of_layers(layers: Vec<B>) -> Self {
+        let architecture = match std::env::consts::ARCH {
+            "x86_64" => "amd64",
+            "aarch64" => "arm64",
+            other => other,
+        };
+        let rootfs = json!({"type": "layers", "diff_ids": layers.iter().map(B::digest).collect::<Vec<_>>()});
+        let config = json!({"architecture": architecture, "os": "linux", "config": {}, "rootfs": rootfs});
+        Self::assemble(Bytes::from(config.to_string()).into(), layers, OCI_PLAIN_LAYER)
+    }
+
+    /// The same blobs under another manifest, which differs by an annotation.
+    pub fn variant(&self, note: &str) -> Self {
+        let mut manifest: Value = serde_json::from_slice(&self.manifest).expect("the manifest of an image is JSON");
+        manifest["annotations"] = json!({"variant": note});
+        Self::with_manifest(self.blobs.clone(), &manifest)
+    }
+
+    /// The size of config and layers.
+    pub fn blob_bytes(&self) -> u64 {
+        self.blobs.iter().map(B::size).sum()
+    }
+
+    fn assemble(config: B, layers: Vec<B>, layer_type: &str) -> Self {
+        let describe = |kind: &str, blob: &B| json!({"mediaType": kind, "digest": blob.digest(), "size": blob.size()});
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": OCI_MANIFEST,
-            "config": descriptor(OCI_CONFIG, &config),
-            "layers": described,
+            "config": describe(OCI_CONFIG, &config),
+            "layers": layers.iter().map(|layer| describe(layer_type, layer)).collect::<Vec<_>>(),
         });
+        Self::with_manifest([config].into_iter().chain(layers).collect(), &manifest)
+    }
+
+    fn with_manifest(blobs: Vec<B>, manifest: &Value) -> Self {
         let manifest = Bytes::from(manifest.to_string());
-        let blobs = [config].into_iter().chain(layers).collect();
         Self { blobs, digest: sha256(&manifest), manifest }
+    }
+}
+
+impl Image {
+    /// An image of these blobs.
+    pub fn of(config: Bytes, layers: Vec<Bytes>) -> Self {
+        Self::assemble(config, layers, OCI_LAYER)
     }
 
     /// An image that nobody has pushed before, with layers of these sizes in bytes.
@@ -90,7 +155,9 @@ mod tests {
 
     #[test]
     fn a_manifest_names_every_blob_of_its_image() {
-        let image = Image::mixed(&mut rand::rng());
+        let original = Image::mixed(&mut rand::rng());
+        let image = original.variant("1");
+        assert!(image.digest != original.digest && image.digest != original.variant("2").digest);
         let text = String::from_utf8_lossy(&image.manifest);
         assert!(image.blobs.iter().all(|blob| text.contains(&sha256(blob))));
         assert_eq!(image.digest, sha256(&image.manifest));
