@@ -274,6 +274,11 @@ impl Rules {
         kept_ms.map_or(0, |kept_ms| self.history_ms.saturating_sub(kept_ms))
     }
 
+    /// All quotas.
+    pub fn all_quotas(&self) -> &[Quota] {
+        &self.quotas
+    }
+
     /// The quotas that cover a repository.
     pub fn quotas(&self, repository: &RepositoryName) -> impl Iterator<Item = &Quota> {
         self.quotas.iter().filter(|quota| quota.covers(repository))

@@ -33,6 +33,8 @@ pub(crate) struct Explanation {
     pub(crate) reference: Option<String>,
     /// Why the name of the image is not valid; null if it is.
     pub(crate) invalid: Option<String>,
+    /// The repository of this registry that the name refers to; null if it refers to another registry.
+    pub(crate) repository: Option<String>,
     /// The digest of the image; null if this registry does not have it.
     pub(crate) digest: Option<String>,
     /// The image as the webhooks would write it into the pod, for example with a digest.
@@ -136,6 +138,7 @@ pub(super) fn explain(grounds: &Grounds<'_>, namespace: &str, text: &str) -> Res
         revision: decision.revision,
         reference: known.as_ref().ok().map(|known| known.reference.to_string()),
         invalid: known.as_ref().err().map(ToString::to_string),
+        repository: known.as_ref().ok().and_then(|known| Some(known.repository.as_ref()?.to_string())),
         digest: known.as_ref().ok().and_then(|known| Some(known.digest?.to_string())),
         runs_as: subject.images.first().map(|image| image.text.clone()),
         policies: policies.iter().filter(|policy| policy.selects(namespace)).map(explain_policy).collect(),

@@ -2,9 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::fmt;
 
 use actix_web::{HttpRequest, HttpResponse, delete, get, web};
+use bytesize::ByteSize;
 use clap::ValueEnum;
+use flotilla_raft::rules::Quota;
 use flotilla_raft::{Command, Registry, RepositoryName, RepositorySize, TotalSize};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
@@ -39,6 +42,41 @@ pub(crate) struct Repositories {
     pub(crate) shared_bytes: u64,
     /// False for a while after an upgrade from a release without sizes.
     pub(crate) is_complete: bool,
+    /// All quotas.
+    #[serde(default)]
+    pub(crate) quotas: Vec<QuotaUse>,
+}
+
+/// How full a quota is.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct QuotaUse {
+    /// A repository, or a path and `/**`.
+    pub(crate) repositories: String,
+    pub(crate) used_bytes: u64,
+    pub(crate) limit_bytes: u64,
+}
+
+impl QuotaUse {
+    /// Reads the use of each quota from the state.
+    pub(crate) fn of<'a>(
+        registry: &Registry,
+        quotas: impl IntoIterator<Item = &'a Quota>,
+    ) -> Result<Vec<Self>, StorageError> {
+        let read = |quota: &Quota| {
+            let path = quota.folder().unwrap_or(&quota.repositories).parse::<RepositoryName>();
+            let used_bytes = path.map_or(Ok(0), |path| registry.used_bytes(quota, &path))?;
+            Ok(Self { repositories: quota.repositories.clone(), used_bytes, limit_bytes: quota.bytes })
+        };
+        quotas.into_iter().map(read).collect()
+    }
+}
+
+/// As in `1.2 GiB of 5.0 GiB (24%)`.
+impl fmt::Display for QuotaUse {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let percent = self.used_bytes.saturating_mul(100).checked_div(self.limit_bytes).unwrap_or(100);
+        write!(out, "{} of {} ({percent}%)", ByteSize(self.used_bytes), ByteSize(self.limit_bytes))
+    }
 }
 
 /// The size of a repository, including deleted images that are kept for history.
@@ -156,7 +194,8 @@ async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Resul
         let (repositories, total) = first_by(registry, consensus.now_ms(), after, LIST_MAX, |_| true, sort)?;
         let TotalSize { bytes, shared_bytes } = registry.total_size()?;
         let is_complete = registry.is_measured()?;
-        Ok::<_, StorageError>(Repositories { repositories, total, bytes, shared_bytes, is_complete })
+        let quotas = QuotaUse::of(registry, consensus.rules().all_quotas())?;
+        Ok::<_, StorageError>(Repositories { repositories, total, bytes, shared_bytes, is_complete, quotas })
     });
     Ok(at_revision(revision, freshness, &list.await?))
 }

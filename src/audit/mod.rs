@@ -101,6 +101,16 @@ pub(crate) struct AuditRecord<'a> {
     pub(crate) lost: u64,
 }
 
+impl AuditRecord<'_> {
+    /// The path for a table: of a digest at its end, only the first twelve digits.
+    pub(crate) fn short_path(&self) -> String {
+        match self.path.rsplit_once(':') {
+            Some((start, digits)) if digits.len() >= 64 => format!("{start}:{digits:.12}…"),
+            _ => self.path.to_string(),
+        }
+    }
+}
+
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }

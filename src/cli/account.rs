@@ -1,19 +1,24 @@
 //! `flotilla user` and `flotilla robot`: accounts. They are documents, so `flotilla get`, `history`, `rollback` and
 //! `delete` work for them, too.
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use comfy_table::Table;
 use reqwest::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
+use serde_json::json;
 
-use super::api::{self, Node};
+use super::api::{self, Node, Query};
+use super::documents::texts;
 use super::input;
-use super::output::say;
+use super::output::{complain, say, table};
+use super::password;
 use crate::access::ADMINS;
 use crate::access::passwords::hashed;
 use crate::access::token::new_robot_token;
@@ -23,12 +28,14 @@ use crate::timestamp::{now, rfc3339};
 /// The shortest password that can be set, in bytes (NIST SP 800-63B).
 const PASSWORD_MIN: usize = 8;
 
-/// Create users, and change their passwords
+/// Create and list users, and change their passwords
 ///
 /// `flotilla delete user/NAME` deletes a user.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum UserCommand {
     Add(AddUser),
+    /// Print the users and their groups
+    List(Query),
     Password(Password),
 }
 
@@ -77,12 +84,14 @@ struct NewPassword {
     password_stdin: bool,
 }
 
-/// Create robots, and renew their tokens
+/// Create and list robots, and renew their tokens
 ///
 /// A robot is an account for a program. `flotilla delete robot/NAME` deletes one.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum RobotCommand {
     Add(AddRobot),
+    /// Print the robots, their groups, and when their tokens expire
+    List(Query),
     Token(Token),
 }
 
@@ -146,6 +155,7 @@ impl UserCommand {
                     say(format_args!("created user {name}"));
                     new.print(&password);
                 }
+                Self::List(query) => list_users(&query).await?,
                 Self::Password(Password { name, new, node }) => {
                     let (text, revision) = current(&node, "user", &name).await?;
                     let (password, hash) = new.read()?;
@@ -165,6 +175,7 @@ impl NewPassword {
     /// A password and its hash.
     fn read(&self) -> anyhow::Result<(String, String)> {
         let password = match self.password_stdin {
+            true if std::io::stdin().is_terminal() => password::ask("New password")?,
             true => input::read_document("-".as_ref())?.trim_end_matches(['\r', '\n']).to_owned(),
             false => URL_SAFE_NO_PAD.encode(rand::random::<[u8; 15]>()),
         };
@@ -189,6 +200,7 @@ impl RobotCommand {
                     put(&node, &Robot::new(name.clone(), groups, vec![stored]), None).await?;
                     say(format_args!("created robot {name}\ntoken: {token}"));
                 }
+                Self::List(query) => list_robots(&query).await?,
                 Self::Token(Token { name, lifetime, node }) => {
                     let (text, revision) = current(&node, "robot", &name).await?;
                     let mut robot = Robot::parse(&text)?;
@@ -213,6 +225,35 @@ impl Lifetime {
     }
 }
 
+async fn list_users(query: &Query) -> anyhow::Result<()> {
+    let (mut table, mut users) = (table(["user", "groups"]), Vec::new());
+    for text in texts(&query.node, Some("user"), None).await? {
+        let User { name, groups, .. } = User::parse(&text)?;
+        table.add_row([&name, &groups.join(", ")]);
+        users.push(json!({ "name": name, "groups": groups }));
+    }
+    query.show(&json!({ "users": users }), |_| listed(&table, "user"))
+}
+
+async fn list_robots(query: &Query) -> anyhow::Result<()> {
+    let (mut table, mut robots) = (table(["robot", "groups", "newest token", "previous token"]), Vec::new());
+    for text in texts(&query.node, Some("robot"), None).await? {
+        let Robot { name, groups, tokens, .. } = Robot::parse(&text)?;
+        let expiries = tokens.iter().rev().map(|token| token.expiry(now()));
+        table.add_row([name.clone(), groups.join(", ")].into_iter().chain(expiries));
+        let tokens: Vec<_> = tokens.iter().map(|token| json!({ "expires": token.expires })).collect();
+        robots.push(json!({ "name": name, "groups": groups, "tokens": tokens }));
+    }
+    query.show(&json!({ "robots": robots }), |_| listed(&table, "robot"))
+}
+
+fn listed(accounts: &Table, kind: &str) -> String {
+    match accounts.is_empty() {
+        true => format!("There are no {kind}s. `flotilla {kind} add NAME` creates one."),
+        false => accounts.trim_fmt(),
+    }
+}
+
 /// The text and the revision of an account.
 async fn current(node: &Node, kind: &str, name: &str) -> anyhow::Result<(String, String)> {
     let answer = node.send(Method::GET, &format!("/api/v1/documents/{kind}/{name}"), |request| request).await?;
@@ -233,5 +274,9 @@ async fn put(node: &Node, account: &impl Serialize, revision: Option<String>) ->
         !is_new || answer.status() != StatusCode::PRECONDITION_FAILED,
         "this account already exists: choose another name, or create a new password or token for it"
     );
-    api::accepted(answer).await.map(drop)
+    api::accepted(answer).await?;
+    if !node.has_login() {
+        complain("note: this cluster did not ask for a login; with auth = off, accounts have no effect");
+    }
+    Ok(())
 }

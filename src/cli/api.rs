@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::output::{complain, say};
+use super::password::UserOption;
 use crate::access::token::operator_proof;
-use crate::http::guard::FLOTILLA_NOT_READY;
+use crate::http::guard::{FLOTILLA_CLUSTER, FLOTILLA_NOT_READY};
 use crate::pem::{self, Pem};
 use crate::secret;
 use crate::timestamp::now;
@@ -37,6 +38,11 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// The pause before work is repeated.
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
+/// Time limit for connecting, and for the startup probe.
+const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+
+const HEADING: &str = "Connection options";
+
 /// The nodes to send requests to.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct Node {
@@ -44,20 +50,23 @@ pub(super) struct Node {
     /// machine
     // Not a default value of clap, which would show the option as required in its errors.
     #[arg(long = "url", env = "FLOTILLA_URL", value_name = "URL,…", value_delimiter = ',', value_parser = url)]
+    #[arg(help_heading = HEADING)]
     urls: Vec<Url>,
 
-    /// Name and password to log in with; default: the cluster secret, if this machine has it
-    #[arg(long, env = "FLOTILLA_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
-    #[arg(value_parser = LoginParser)]
-    user: Option<String>,
+    /// The user to log in as. Without a password, the command asks for it. Default: the cluster secret, if this machine has it
+    #[arg(long, env = "FLOTILLA_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
+    #[arg(help_heading = HEADING)]
+    user: Option<UserOption>,
 
     /// File with the cluster secret, to act as an administrator; default: cluster.secret in the data directory
     #[arg(long, env = "FLOTILLA_SECRET_FILE", value_name = "FILE")]
+    #[arg(help_heading = HEADING)]
     secret_file: Option<PathBuf>,
 
     /// Certificate authority of the nodes (PEM), in addition to those of this machine; default: the one in the cluster
     /// secret, if this machine has it
     #[arg(long, env = "FLOTILLA_CA", value_name = "FILE")]
+    #[arg(help_heading = HEADING)]
     node_ca: Option<PathBuf>,
 
     #[arg(skip)]
@@ -73,31 +82,14 @@ struct Learned {
     answered: AtomicUsize,
     /// Whether a warning was printed.
     warned: AtomicBool,
+    /// Whether a node was asked for the id of its cluster.
+    probed: AtomicBool,
     /// The cluster that asked for a proof.
     cluster: OnceLock<Uuid>,
 }
 
 /// Where `flotilla serve` stores the cluster secret by default.
 pub(super) const SECRET_FILE: &str = "data/cluster.secret";
-
-/// Checks `NAME:PASSWORD`. Other parsers repeat a value that they refuse, and this one may be a token.
-#[derive(Clone)]
-struct LoginParser;
-
-impl clap::builder::TypedValueParser for LoginParser {
-    type Value = String;
-
-    fn parse_ref(
-        &self,
-        _: &clap::Command,
-        _: Option<&clap::Arg>,
-        value: &std::ffi::OsStr,
-    ) -> Result<String, clap::Error> {
-        let message = "--user or FLOTILLA_USER: expected NAME:PASSWORD\n";
-        let login = value.to_str().filter(|text| text.contains(':')).map(str::to_owned);
-        login.ok_or_else(|| clap::Error::raw(clap::error::ErrorKind::InvalidValue, message))
-    }
-}
 
 fn url(text: &str) -> Result<Url, &'static str> {
     let is_http = |url: &Url| matches!(url.scheme(), "http" | "https") && url.has_host();
@@ -201,6 +193,17 @@ impl Node {
 
     /// Sends a request for the first node to the first one that answers.
     async fn execute(&self, mut request: Request) -> anyhow::Result<Response> {
+        if let Some(mut proven) = request.try_clone()
+            && let Some((cluster, proof)) = self.first_proof().await
+        {
+            proven.headers_mut().insert(AUTHORIZATION, proof);
+            let answer = self.try_each(proven).await?;
+            // Otherwise the secret is that of another cluster, but the request may need no login.
+            if answer.status() != StatusCode::UNAUTHORIZED {
+                self.learned.cluster.get_or_init(|| cluster);
+                return Ok(answer);
+            }
+        }
         if let Some(authorization) = self.authorization(request.url())? {
             request.headers_mut().insert(AUTHORIZATION, authorization);
         }
@@ -233,6 +236,24 @@ impl Node {
         }
     }
 
+    /// The id of the cluster and a proof of its secret, before the first request. A refusal names the cluster as well,
+    /// but it would be recorded in the audit log. Nodes before 0.13 only name it there.
+    async fn first_proof(&self) -> Option<(Uuid, HeaderValue)> {
+        if self.has_login() || self.learned.probed.swap(true, Ordering::Relaxed) || self.secret_file().is_none() {
+            return None;
+        }
+        let mut probe = Request::new(Method::GET, joined(self.urls().first()?, "/startupz").ok()?);
+        *probe.timeout_mut() = Some(CONNECT_LIMIT);
+        let answer = self.try_each(probe).await.ok()?;
+        let cluster = answer.headers().get(FLOTILLA_CLUSTER)?.to_str().ok()?.parse().ok()?;
+        Some((cluster, self.proof_for(cluster, answer.url()).ok()??))
+    }
+
+    /// Whether a user was named, or a node has asked for a login.
+    pub(super) fn has_login(&self) -> bool {
+        self.user.is_some() || self.learned.cluster.get().is_some()
+    }
+
     /// The header that logs in to a node: with the name and password, or with a proof of the cluster secret, which is
     /// valid for a minute. `None` if there is neither, or if no node has asked for a login yet. Reads a file.
     ///
@@ -240,16 +261,19 @@ impl Node {
     /// The cluster secret cannot be read.
     pub(super) fn authorization(&self, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
         match &self.user {
-            Some(user) => Ok(Some(HeaderValue::try_from(format!("Basic {}", STANDARD.encode(user)))?)),
+            Some(user) => Ok(Some(HeaderValue::try_from(format!("Basic {}", STANDARD.encode(user.credentials())))?)),
             None => self.proof(url),
         }
     }
 
     /// Proves that this machine has the cluster secret; `None` if it does not, or if no node asked for it yet.
     fn proof(&self, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
-        let Some(cluster) = self.learned.cluster.get() else { return Ok(None) };
+        self.learned.cluster.get().map_or(Ok(None), |cluster| self.proof_for(*cluster, url))
+    }
+
+    fn proof_for(&self, cluster: Uuid, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
         let Some(file) = self.secret_file().filter(|_| is_private(url)) else { return Ok(None) };
-        let proof = operator_proof(&secret::read(file)?, *cluster, now().as_millis() as u64);
+        let proof = operator_proof(&secret::read(file)?, cluster, now().as_millis() as u64);
         Ok(Some(HeaderValue::try_from(format!("Bearer {proof}"))?))
     }
 
@@ -262,7 +286,7 @@ impl Node {
         if let Some(client) = self.learned.clients.lock().get(url) {
             return Ok(client.clone());
         }
-        let client = self.client_for(url)?.connect_timeout(Duration::from_secs(3)).build()?;
+        let client = self.client_for(url)?.connect_timeout(CONNECT_LIMIT).build()?;
         self.learned.clients.lock().insert(url.clone(), client.clone());
         Ok(client)
     }
@@ -503,7 +527,7 @@ pub(super) async fn accepted(answer: Response) -> anyhow::Result<Response> {
     }
     let body = answer.text().await.unwrap_or_default();
     let advice = match status {
-        StatusCode::UNAUTHORIZED => ". Use --user NAME:PASSWORD, or --secret-file where the cluster secret is",
+        StatusCode::UNAUTHORIZED => ". Use --user NAME, or --secret-file where the cluster secret is",
         _ => "",
     };
     bail!("{}{advice}", refusal(status, &body))

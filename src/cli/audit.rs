@@ -76,7 +76,7 @@ impl Audit {
 fn table(found: &AuditRecords) -> String {
     let mut table = output::table(["time", "node", "who", "address", "request", "status", "allowed by"]);
     for record in &found.records {
-        let request = format!("{} {}", record.method, record.path);
+        let request = format!("{} {}", record.method, record.short_path());
         let allowed_by = record.allowed_by.as_deref().unwrap_or("-");
         let status = record.status.to_string();
         let who = match &record.login {

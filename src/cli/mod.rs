@@ -10,6 +10,7 @@ mod archive;
 mod audit;
 mod check_config;
 mod cluster;
+mod completions;
 mod data_dir;
 mod dev;
 mod documents;
@@ -21,6 +22,7 @@ mod input;
 mod node;
 mod node_setup;
 mod output;
+mod password;
 mod policy;
 mod repository;
 mod retention;
@@ -35,7 +37,7 @@ mod watch;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::input::EXIT_USAGE;
 use self::output::complain;
@@ -92,6 +94,7 @@ enum Command {
     #[command(subcommand)]
     Tag(tag::TagCommand),
     Watch(watch::Watch),
+    Completions(completions::Completions),
 }
 
 /// Runs the subcommand that the arguments name.
@@ -100,7 +103,13 @@ pub(crate) fn run() -> ExitCode {
         complain(format_args!("{place}: expected the path of a file, but this is the content of one"));
         return ExitCode::from(EXIT_USAGE);
     }
-    let done = match Cli::parse().command {
+    let arguments = Cli::command().get_matches();
+    let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
+    if let Err(error) = password::complete_login(&arguments) {
+        complain(format_args!("{error:#}"));
+        return ExitCode::from(EXIT_USAGE);
+    }
+    let done = match cli.command {
         Command::Serve(serve) => serve.run(),
         Command::Secret(secret) => secret.run(),
         Command::Ca(ca) => ca.run(),
@@ -127,6 +136,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Audit(audit) => audit.run(),
         Command::Tag(tag) => tag.run(),
         Command::Watch(watch) => watch.run(),
+        Command::Completions(completions) => completions.run(Cli::command()),
     };
     done.unwrap_or_else(|error| {
         complain(format_args!("{error:#}"));

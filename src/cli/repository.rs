@@ -19,7 +19,7 @@ pub(super) enum RepositoryCommand {
     Delete(Delete),
 }
 
-/// Print repositories with their sizes
+/// Print repositories with their sizes, and how full each quota is
 ///
 /// The sizes include deleted images that are kept for history. The column `shared` is the part that other repositories
 /// hold as well, `growth` is since the beginning of yesterday (UTC).
@@ -84,6 +84,17 @@ fn is_confirmed(name: &RepositoryName) -> anyhow::Result<bool> {
 }
 
 fn list(all: &Repositories) -> String {
+    if all.quotas.is_empty() {
+        return sizes(all);
+    }
+    let mut table = table(["quota", "used"]);
+    for quota in &all.quotas {
+        table.add_row([&quota.repositories, &quota.to_string()]);
+    }
+    format!("{}\n\n{}", sizes(all), table.trim_fmt())
+}
+
+fn sizes(all: &Repositories) -> String {
     if all.total == 0 {
         return "There are no repositories.".to_owned();
     }

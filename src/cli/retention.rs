@@ -48,7 +48,7 @@ fn plan(plan: &RetentionPlan) -> String {
 
 fn tags(plan: &RetentionPlan) -> String {
     if plan.total == 0 {
-        return "No retention rule deletes a tag.".to_owned();
+        return "No retention rule deletes a tag now. Tags that `keep_for` still protects are listed once that time has passed.".to_owned();
     }
     let mut table = table(["repository", "tag", "digest", "last moved", "reason"]);
     for one in &plan.tags {

@@ -22,6 +22,7 @@ pub(super) enum TagCommand {
     History(History),
     Rollback(Rollback),
     Move(Move),
+    Delete(DeleteTags),
 }
 
 /// Print the tags of a repository, one per line
@@ -70,6 +71,17 @@ pub(super) struct Move {
     /// A tag and its new digest, or `-` to delete the tag
     #[arg(value_name = "REPOSITORY:TAG=DIGEST", required = true)]
     changes: Vec<Change>,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+/// Delete tags: all of them or none. `flotilla tag rollback` restores a tag
+#[derive(Debug, clap::Args)]
+pub(super) struct DeleteTags {
+    /// The tags
+    #[arg(value_name = "REPOSITORY:TAG", required = true)]
+    tags: Vec<TagName>,
 
     #[command(flatten)]
     node: Node,
@@ -131,6 +143,10 @@ impl TagCommand {
                 Self::History(history) => history.run().await,
                 Self::Rollback(rollback) => rollback.run().await,
                 Self::Move(change) => change.run().await,
+                Self::Delete(DeleteTags { tags, node }) => {
+                    let changes = tags.into_iter().map(|name| Change { name, digest: None }).collect();
+                    Move { changes, node }.run().await
+                }
             }
         })?;
         Ok(ExitCode::SUCCESS)
@@ -194,7 +210,8 @@ impl Move {
             ..TagChange::default()
         };
         let body = Transaction { changes: self.changes.iter().map(change).collect() };
-        let answer = self.node.send(Method::POST, "/api/v1/transactions", |request| request.json(&body)).await?;
+        let answer = self.node.send(Method::POST, "/api/v1/transactions", |request| request.json(&body)).await;
+        let answer = answer.map_err(|error| self.explained(&error.to_string()).map_or(error, anyhow::Error::msg))?;
         let TagsChanged { revision } = answer.json().await?;
         for Change { name, digest } in &self.changes {
             match digest {
@@ -203,6 +220,17 @@ impl Move {
             }
         }
         Ok(())
+    }
+
+    /// Names the tag in a refusal that only has its position.
+    fn explained(&self, refusal: &str) -> Option<String> {
+        let (number, reason) = refusal.strip_prefix("changes[")?.split_once("]: ")?;
+        let Change { name, digest } = self.changes.get(number.parse::<usize>().ok()?)?;
+        let advice = match digest.is_some() && reason.ends_with("(MANIFEST_UNKNOWN)") {
+            true => format!("; push the image to {} first", name.repository),
+            false => String::new(),
+        };
+        Some(format!("{name}: {reason}{advice}. No tag was changed"))
     }
 }
 

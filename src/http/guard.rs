@@ -41,6 +41,10 @@ const DOCKER_DISTRIBUTION_API_VERSION: HeaderName = HeaderName::from_static("doc
 /// another node can be asked, also to change something.
 pub(crate) const FLOTILLA_NOT_READY: &str = "flotilla-not-ready";
 
+/// The header of the startup probe that names the cluster if clients must log in, as every challenge does. A proof of
+/// the cluster secret includes this id.
+pub(crate) const FLOTILLA_CLUSTER: &str = "flotilla-cluster";
+
 /// The header that names the actor of a forwarded upload.
 pub(crate) const FLOTILLA_ACTOR: &str = "flotilla-actor";
 
@@ -387,6 +391,7 @@ pub(crate) async fn guard(
     let mut record = Record::begin(guard.metrics.clone(), &request, body, id.clone());
     let origin = guard.origins.allowed(request.headers());
     let (is_head, is_oci) = (request.method() == Method::HEAD, request.path().starts_with("/v2"));
+    let names_cluster = request.path() == "/startupz" && guard.access.is_required();
     let span = tracing::debug_span!("request", method = %request.method(), path = request.uri().path(), id = ?id);
 
     let answered = async {
@@ -409,6 +414,12 @@ pub(crate) async fn guard(
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox"));
     guard.origins.share(origin, headers);
+    if names_cluster
+        && let Ok(cluster) = guard.access.cluster()
+        && let Ok(cluster) = HeaderValue::try_from(cluster.to_string())
+    {
+        headers.insert(HeaderName::from_static(FLOTILLA_CLUSTER), cluster);
+    }
     if is_oci {
         headers.insert(DOCKER_DISTRIBUTION_API_VERSION, HeaderValue::from_static("registry/2.0"));
     }

@@ -32,7 +32,7 @@ pub(crate) fn parse(text: &str) -> Option<Condition> {
 }
 
 fn refused() -> HttpError {
-    let message = "send only one condition: If-Match: \"<digest>\", If-Match: * or If-None-Match: *";
+    let message = "expected one condition: If-Match: \"<digest>\" with the quotes, If-Match: * or If-None-Match: *";
     HttpError::bad_request(Code::Unsupported, message)
 }
 

@@ -55,7 +55,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
                 tbody { @for record in records.iter().take(ROWS) { tr {
                     td { (record.time.get(..19).unwrap_or_default().replace('T', " ")) }
                     td { bdi { (record.who) } }
-                    td.command { (record.method) " " (record.path) }
+                    td.command title=(record.path) { (record.method) " " (record.short_path()) }
                     td.number { (record.status) }
                     td { (record.address) }
                     td { (record.allowed_by.as_deref().unwrap_or("–")) }

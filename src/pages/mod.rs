@@ -318,15 +318,15 @@ fn is_plain(request: &HttpRequest) -> bool {
     public_url(request).starts_with("http://")
 }
 
-/// The name of this registry in images: the first of `registry_names`, or else the one that the client used.
+/// The name of this registry in images: the one that the client used, unless `registry_names` only has others.
 async fn host(node: &Node, request: &HttpRequest) -> String {
     let registry = node.consensus.registry().clone();
     let named = blocking_http(move || {
         let name = "settings".parse().map_err(|_| HttpError::internal())?;
         let settings = registry.document_at(&name, NOW)?.and_then(|(_, version)| yaml::<Settings>(&version.text?).ok());
-        Ok::<_, HttpError>(settings.and_then(|settings| settings.registry_names.into_iter().next()))
+        Ok::<_, HttpError>(settings.map(|settings| settings.registry_names))
     });
-    let named = named.await.ok().flatten();
-    let used = || Some(public_url(request).split_once("://")?.1.to_owned());
-    named.or_else(used).unwrap_or_default()
+    let names = named.await.ok().flatten().unwrap_or_default();
+    let used = public_url(request).split_once("://").map_or_else(String::new, |(_, host)| host.to_owned());
+    names.first().filter(|_| !names.contains(&used)).cloned().unwrap_or(used)
 }

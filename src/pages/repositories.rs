@@ -80,7 +80,10 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
         @if found.is_empty() {
             @if total > 0 { p { "There are no more repositories." } }
             @else if search.is_empty() && client.may(Permission::Push, FIRST.parse().ok().as_ref()) { (first_push(&host, &client, is_plain(&request))) }
-            @else if search.is_empty() { p { "There are no images that you may pull." } }
+            @else if search.is_empty() { p {
+                "There are no images that you may pull."
+                @if client.is_anonymous() { " " a href="/login" { "Log in" } " to see more." }
+            } }
             @else { p { "No repository contains “" (search) "”." } }
         } @else {
             div.scroll { table {
@@ -134,7 +137,7 @@ fn first_push(host: &str, client: &Client, plain: bool) -> Markup {
     html! {
         p { "There are no images yet. Push one:" }
         pre { code {
-            @if !client.is_anonymous() { "skopeo login " @if plain { "--tls-verify=false " } (host) "\n" }
+            @if !client.name().is_empty() { "skopeo login " @if plain { "--tls-verify=false " } (host) "\n" }
             "skopeo copy " @if plain { "--dest-tls-verify=false " }
             "docker://docker.io/" (FIRST) " docker://" (host) "/" (FIRST)
         } }

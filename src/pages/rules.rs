@@ -16,8 +16,9 @@ use crate::admission::explain::{Explanation, explained};
 use crate::admission::metrics::Denial;
 use crate::api::access::{ExplainedAccess, explain};
 use crate::api::report;
+use crate::api::repositories::QuotaUse;
 use crate::documents::access::{AccessRules, Permission};
-use crate::documents::account::is_account;
+use crate::documents::account::{Robot, is_account};
 use crate::documents::retention::RetentionRules;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
@@ -62,6 +63,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         in_force.filter_map(Result::transpose).collect::<Result<Vec<_>, StorageError>>()
     })
     .await?;
+    let consensus = node.consensus.clone();
+    let quotas = blocking_http(move || QuotaUse::of(consensus.registry(), consensus.rules().all_quotas())).await?;
     let (accounts, documents): (Vec<_>, Vec<_>) = documents.into_iter().partition(|(name, _)| is_account(name));
     let content = html! {
         h1 { "Rules" }
@@ -92,6 +95,10 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
             Some(Err(error)) => p.verdict.bad { (capitalized(&error.message())) "." },
             None => {}
         }
+        @if !quotas.is_empty() {
+            h2 { "Quotas" }
+            ul { @for quota in &quotas { li { code { (quota.repositories) } ": " (quota) } } }
+        }
         h2 { "Documents" }
         @if documents.is_empty() {
             p { "There are none, so the defaults apply. " code { "flotilla apply --file FILE" } " creates them." }
@@ -99,11 +106,21 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         @for (name, (revision, version)) in &documents { (document(name, *revision, version, now_ms)) }
         @if !accounts.is_empty() {
             h2 { "Accounts" }
-            ul { @for (name, (_, version)) in &accounts { li { (name) ", changed " (ago(now_ms, version.time_ms)) } } }
+            ul { @for (name, (_, version)) in &accounts { li { (account(name, version, now_ms)) } } }
         }
         @if !denials.is_empty() { (refused(&denials)) }
     };
     Ok(Page { title: "Rules", client: &client, freshness, live: Live::No }.show(&content))
+}
+
+fn account(name: &DocumentName, version: &DocumentVersion, now_ms: u64) -> Markup {
+    let robot = version.text.as_ref().filter(|_| name.kind() == "robot").and_then(|text| Robot::parse(text).ok());
+    html! {
+        (name) ", changed " (ago(now_ms, version.time_ms))
+        @if let Some(token) = robot.as_ref().and_then(|robot| robot.tokens.last()) {
+            "; its newest token " (token.expiry(Duration::from_millis(now_ms)))
+        }
+    }
 }
 
 fn refused(denials: &[Denial]) -> Markup {
@@ -206,17 +223,17 @@ fn reasons(explanation: &Explanation, host: &str) -> Markup {
     let is_unenforced = explanation.allowed && explanation.policies.iter().any(|policy| !policy.findings.is_empty());
     html! {
         @if let Some(reason) = &explanation.invalid { p.verdict.bad { "This is not the name of an image: " (reason) "." } }
-        @else { div.verdict.(if explanation.allowed { "good" } else { "bad" }) {
+        @else { div.verdict.(if is_unenforced { "warning" } else if explanation.allowed { "good" } else { "bad" }) {
             @if explanation.allowed { "Yes, " } @else { "No, " }
             code { (explanation.reference.as_deref().unwrap_or("it")) }
-            @if explanation.allowed { " may run." } @else { " may not run." }
+            @if is_unenforced { " may run, but only because a policy does not enforce its rules." }
+            @else if explanation.allowed { " may run." } @else { " may not run." }
             @if is_absent { " But this registry has no such image, or registry_names in the settings lacks its host." }
             @if explanation.policies.is_empty() { " No policy covers this namespace." }
             @if let Some(reason) = &explanation.refusal { " " (reason) "." }
             @if explanation.stale { " There is no quorum, so this may be out of date." }
             ul {
                 @for (policy, finding) in findings { li { (capitalized(&finding.reason)) " (policy " (policy) ")" } }
-                @if is_unenforced { li { "It may run anyway, because this policy does not enforce its rules" } }
                 @if !matching.is_empty() { li { "Matching rules: " (matching.join(", ")) } }
                 @if let Some(image) = explanation.runs_as.as_ref().filter(|_| explanation.allowed) {
                     li { "It runs as " code { (image) } }
@@ -239,7 +256,12 @@ pub(super) async fn of_repository(
     let own = own.map_or_else(String::new, |permission| permission.to_string());
     let untagged_ms = node.consensus.rules().untagged_after_ms(&repository);
     let registry = node.consensus.registry().clone();
-    let (clients, reason) = blocking_http(move || {
+    // The use of a quota includes other repositories, so it is only shown to those whom it limits.
+    let sees_quotas = sees_all || client.may(Permission::Push, Some(&repository));
+    let rules = node.consensus.rules();
+    let is_cached = node.fetcher.check_push(&repository).is_err();
+    let (clients, reason, quotas) = blocking_http(move || {
+        let quotas = QuotaUse::of(&registry, rules.quotas(&repository).filter(|_| sees_quotas))?;
         let text = |kind: &str| {
             let name = kind.parse::<DocumentName>().map_err(|error| StorageError::corrupt(error.to_string()))?;
             Ok::<_, StorageError>(registry.document_at(&name, NOW)?.and_then(|(_, version)| version.text))
@@ -253,7 +275,11 @@ pub(super) async fn of_repository(
             let may = if may == Permission::Admin { "do everything".to_owned() } else { may.to_string() };
             format!("{} may {may}", who.join(", "))
         });
-        Ok::<_, StorageError>((clients.collect::<Vec<_>>(), retention.kept(&repository).map(|kept| kept.reason())))
+        Ok::<_, StorageError>((
+            clients.collect::<Vec<_>>(),
+            retention.kept(&repository).map(|kept| kept.reason()),
+            quotas,
+        ))
     })
     .await?;
     Ok(html! {
@@ -266,7 +292,9 @@ pub(super) async fn of_repository(
                     @for client in clients { (capitalized(&client)) br; }
                     "Members of the group " (ADMINS) " may do everything"
                 }
+                @if is_cached { br; "Nobody may push here, because it holds images of another registry" }
             }
+            @for quota in &quotas { dt { "Quota" } dd { (quota) " for " code { (quota.repositories) } } }
             dt { "Retention" }
             dd {
                 @match reason {

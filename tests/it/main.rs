@@ -9,6 +9,7 @@ mod changes;
 mod chart;
 mod clients;
 mod cluster;
+mod commands;
 mod conformance;
 mod damaged_state;
 mod dev;

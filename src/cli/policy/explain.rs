@@ -2,8 +2,10 @@
 
 use reqwest::Method;
 
-use crate::admission::explain::{Effect, Explanation, PolicyExplanation};
+use crate::admission::explain::{Effect, Explanation, FindingExplanation, PolicyExplanation};
 use crate::cli::api::Query;
+
+const OTHER_HOST: &str = "no image here has this name. If it should, add its host to registry_names in the settings";
 
 /// Print whether an image may run in a namespace, and what each policy says about it
 #[derive(Debug, clap::Args)]
@@ -33,12 +35,11 @@ impl Explain {
         let mut lines = vec![self.verdict(explanation)];
         if let Some(name) = reference {
             lines.push(format!("  full name: {name}"));
-            lines.push(format!(
-                "  digest: {}",
-                digest.as_deref().unwrap_or(
-                    "unknown; no image here has this name. If it should, add its host to registry_names in the settings"
-                )
-            ));
+            lines.push(match (digest, &explanation.repository) {
+                (Some(digest), _) => format!("  digest: {digest}"),
+                (None, Some(repository)) => format!("  digest: unknown; the repository {repository} has no such tag"),
+                (None, None) => format!("  digest: unknown; {OTHER_HOST}"),
+            });
         }
         lines.extend(runs_as.iter().filter(|text| **text != self.image).map(|text| format!("  runs as: {text}")));
         if explanation.stale {
@@ -73,7 +74,9 @@ impl Explain {
         let objecting = |denies: bool| {
             let found =
                 explanation.policies.iter().flat_map(|policy| policy.findings.iter().map(move |one| (policy, one)));
-            found.into_iter().find(|(_, finding)| (finding.effect == Effect::Deny) == denies)
+            let found = found.filter(|(_, finding)| (finding.effect == Effect::Deny) == denies);
+            // A rule that objects says more than the lack of one that approves.
+            found.min_by_key(|(_, finding)| finding.rule.is_none())
         };
         match (explanation.allowed, objecting(!explanation.allowed)) {
             (true, None) => format!("{image} may run in namespace {namespace}."),
@@ -81,16 +84,26 @@ impl Explain {
                 "{image} may run, but only because policy {} is in {} mode. Enforced, it would be denied: {}.",
                 policy.name,
                 mode(policy),
-                finding.summary
+                objection(finding)
             ),
             (false, Some((policy, finding))) => {
                 format!(
                     "{image} may not run in namespace {namespace}. Policy {} denies it: {}.",
-                    policy.name, finding.summary
+                    policy.name,
+                    objection(finding)
                 )
             }
             (false, None) => format!("{image} may not run in namespace {namespace}."),
         }
+    }
+}
+
+/// A finding in a few words, with its rule.
+fn objection(FindingExplanation { rule, summary, .. }: &FindingExplanation) -> String {
+    match rule {
+        Some(rule) if summary == "denied" => format!("rule {rule} forbids it"),
+        Some(rule) => format!("{summary} (rule {rule})"),
+        None => summary.clone(),
     }
 }
 

@@ -1,11 +1,13 @@
 //! `flotilla policy test`: runs written test cases without a node.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+use serde_json::Value;
 
-use crate::admission::cases::Case;
+use crate::admission::cases::{Case, RESPONSE};
 use crate::cli::output::say;
 
 /// Run test cases: directories with policy.yaml, state.txt, request.json and the expected response.json. Needs no node.
@@ -14,6 +16,10 @@ pub(in crate::cli) struct Test {
     /// A test case, or a directory with test cases
     #[arg(value_name = "DIR")]
     folder: PathBuf,
+
+    /// Write response.json where it is missing or differs. Review what changed before you rely on it
+    #[arg(long)]
+    update: bool,
 }
 
 impl Test {
@@ -21,8 +27,8 @@ impl Test {
         let folders = case_folders(&self.folder)?;
         let mut failed = 0;
         for (name, folder) in &folders {
-            match played(folder) {
-                Ok(()) => say(format_args!("ok      {name}")),
+            match played(folder, self.update) {
+                Ok(result) => say(format_args!("{result:8}{name}")),
                 Err(error) => {
                     say(format_args!("FAILED  {name}: {error:#}"));
                     failed += 1;
@@ -52,10 +58,36 @@ fn case_folders(folder: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
     Ok(folders)
 }
 
-fn played(folder: &Path) -> anyhow::Result<()> {
+/// Runs a test case. Returns the word for its result.
+fn played(folder: &Path, update: bool) -> anyhow::Result<&'static str> {
     let case = Case::load(folder)?;
-    let expected = case.expected.as_ref().context("response.json with the expected response is missing")?;
     let answer = case.play()?;
-    ensure!(*expected == answer, "got {answer}, expected {expected}");
-    Ok(())
+    match &case.expected {
+        Some(expected) if *expected == answer => Ok("ok"),
+        _ if update => {
+            std::fs::write(folder.join(RESPONSE), format!("{answer:#}\n")).context(RESPONSE)?;
+            Ok("written")
+        }
+        Some(expected) => bail!("the response differs{}", differences("", Some(expected), Some(&answer))),
+        None => bail!("{RESPONSE} with the expected response is missing; --update writes it"),
+    }
+}
+
+/// Three lines for each value below `path` that differs.
+fn differences(path: &str, expected: Option<&Value>, got: Option<&Value>) -> String {
+    match (expected, got) {
+        _ if expected == got => String::new(),
+        (Some(Value::Object(expected)), Some(Value::Object(got))) => {
+            let keys: BTreeSet<_> = expected.keys().chain(got.keys()).collect();
+            keys.into_iter().map(|key| differences(&format!("{path}.{key}"), expected.get(key), got.get(key))).collect()
+        }
+        (Some(Value::Array(expected)), Some(Value::Array(got))) => {
+            let positions = 0..expected.len().max(got.len());
+            positions.map(|at| differences(&format!("{path}[{at}]"), expected.get(at), got.get(at))).collect()
+        }
+        _ => {
+            let [expected, got] = [expected, got].map(|value| value.map_or("nothing".to_owned(), Value::to_string));
+            format!("\n  {path}\n    expected: {expected}\n    got:      {got}")
+        }
+    }
 }

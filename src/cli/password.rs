@@ -1,0 +1,71 @@
+//! The value of `--user`, and passwords that are typed at a terminal.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, IsTerminal as _, Write as _};
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context as _, ensure};
+use clap::ArgMatches;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+/// `NAME:PASSWORD`, or a name whose password is asked for. No message repeats it, because a name alone may be a token.
+#[derive(Clone)]
+pub(super) struct UserOption {
+    name: String,
+    /// Shared by all copies.
+    password: Arc<OnceLock<String>>,
+}
+
+impl UserOption {
+    /// `NAME:PASSWORD`
+    pub(super) fn credentials(&self) -> String {
+        format!("{}:{}", self.name, self.password.get().map_or("", String::as_str))
+    }
+}
+
+impl From<&str> for UserOption {
+    fn from(text: &str) -> Self {
+        match text.split_once(':') {
+            Some((name, password)) => Self { name: name.to_owned(), password: Arc::new(password.to_owned().into()) },
+            None => Self { name: text.to_owned(), password: Arc::default() },
+        }
+    }
+}
+
+impl fmt::Debug for UserOption {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("UserOption").finish_non_exhaustive()
+    }
+}
+
+/// Asks for the password if `--user` has none: after all arguments were checked, and before any time limit begins.
+pub(super) fn complete_login(arguments: &ArgMatches) -> anyhow::Result<()> {
+    if let Some((_, inner)) = arguments.subcommand() {
+        return complete_login(inner);
+    }
+    if let Ok(Some(user)) = arguments.try_get_one::<UserOption>("user")
+        && user.password.get().is_none()
+    {
+        let typed = ask("Password").context("--user or FLOTILLA_USER: expected NAME:PASSWORD")?;
+        user.password.get_or_init(|| typed);
+    }
+    Ok(())
+}
+
+/// Reads a line from the terminal without showing it. Standard input stays free for documents.
+pub(super) fn ask(prompt: &str) -> anyhow::Result<String> {
+    let terminal = File::options().read(true).write(true).open("/dev/tty").ok();
+    // A script that collects the messages must fail instead of waiting.
+    let mut terminal =
+        terminal.filter(|_| std::io::stderr().is_terminal()).context("there is no terminal to ask for the password")?;
+    let before = tcgetattr(&terminal)?;
+    let mut hidden = before.clone();
+    hidden.local_modes = (before.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+    tcsetattr(&terminal, OptionalActions::Now, &hidden)?;
+    let mut line = String::new();
+    let read = write!(terminal, "{prompt}: ").and_then(|()| BufReader::new(&terminal).read_line(&mut line));
+    tcsetattr(&terminal, OptionalActions::Now, &before)?;
+    ensure!(read? > 0, "no password was typed");
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}
