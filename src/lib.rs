@@ -12,6 +12,7 @@ mod cluster;
 mod config;
 mod documents;
 mod feed;
+mod health;
 mod http;
 mod incompatible;
 mod kubernetes;
@@ -24,6 +25,7 @@ mod peer_api;
 mod peer_client;
 mod pem;
 mod ports;
+mod problems;
 #[cfg(any(fuzzing, test))]
 pub mod properties;
 mod secret;

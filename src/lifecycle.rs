@@ -25,7 +25,7 @@ use crate::node_id::node_id_text;
 use crate::ports::{self, Ports, bind};
 use crate::secret::ClusterSecret;
 use crate::uploads::Uploads;
-use crate::{incompatible, node_id, secret};
+use crate::{health, incompatible, node_id, secret};
 
 /// How long a node that finds no majority after its start waits before it serves its own state.
 const SERVE_ALONE_AFTER: Duration = Duration::from_secs(30);
@@ -137,18 +137,19 @@ fn start_tasks(node: &web::Data<Node>) {
         blocking(move || reserve::hold(&config.data_dir).map(drop)).await?
     });
     tokio::spawn(documents::stored::report(consensus.clone()));
+    health::watch(node);
     recovery::withdraw_once_healthy(tasks, consensus.clone(), config.data_dir.clone());
     node.secret.follow(tasks, consensus.clone());
     certificates.clients.iter().for_each(|certificate| certificate.follow(tasks, "client certificate"));
     certificates.webhooks.iter().for_each(|certificate| certificate.follow(tasks, "webhook certificate"));
     if let Some(installation) = node.installation.clone() {
-        let (secret, upkeep) = (node.secret.clone(), node.upkeep.clone());
+        let secret = node.secret.clone();
         let controller = Controller {
             installation,
             consensus: consensus.clone(),
             authority: move || secret.get().authority.clone(),
             signs_webhooks: config.admission.listen.is_some() && config.admission.tls().is_none(),
-            damaged: move || upkeep.scrub().damaged_files(),
+            problems: node.problems.clone(),
         };
         tasks.spawn("kubernetes", |task| controller.run(task));
     }

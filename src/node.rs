@@ -19,6 +19,7 @@ use crate::http::readiness::Readiness;
 use crate::http::record::RequestMetrics;
 use crate::kubernetes::{Installation, Kubernetes};
 use crate::oci::Oci;
+use crate::problems::Problems;
 use crate::secret::ClusterSecret;
 use crate::upkeep::Upkeep;
 use crate::uploads::Uploads;
@@ -33,6 +34,7 @@ pub(crate) struct Node {
     pub(crate) readiness: Readiness,
     /// The background tasks, except those of the Raft group, which stop later.
     pub(crate) tasks: Tasks,
+    pub(crate) problems: Problems,
     pub(crate) blobs: Blobs,
     pub(crate) uploads: Uploads,
     pub(crate) upkeep: Upkeep,
@@ -81,6 +83,7 @@ impl Node {
         Self {
             admission: Arc::new(Admission::new(consensus.clone(), config.clone(), readiness.clone(), fetcher.clone())),
             guard: Data::new(guard),
+            problems: Problems::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
             config,
             consensus,

@@ -42,6 +42,12 @@ pub(crate) fn duration(duration: Duration) -> String {
     if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
 }
 
+/// `expires at …` or `expired at …`, for a time since the Unix epoch.
+pub(crate) fn expiry(ends: Duration) -> String {
+    let verb = if ends > now() { "expires" } else { "expired" };
+    format!("{verb} at {}", humantime::format_rfc3339_seconds(UNIX_EPOCH + ends))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

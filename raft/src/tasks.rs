@@ -26,6 +26,8 @@ pub struct TaskRecord {
     pub last_error: Option<(SystemTime, String)>,
     /// Since when all rounds have failed; `None` if the last one succeeded.
     pub failing_since: Option<SystemTime>,
+    /// Whether the task has panicked, so that there will be no more rounds.
+    pub has_crashed: bool,
 }
 
 /// The handle with which a running task reports its rounds.
@@ -45,6 +47,7 @@ impl Tasks {
                 _ = stopped.wait_for(|stopped| *stopped) => {}
                 ended = running => if ended.is_err() {
                     task.report(Err("it has crashed: restart this node, and report a bug"));
+                    task.tasks.records.lock().entry(name).or_default().has_crashed = true;
                 },
             }
         });
@@ -123,7 +126,7 @@ mod tests {
         tasks.spawn("crashes", |_| async { unreachable!("on purpose") });
         tasks.spawn("waits", |_| std::future::pending::<()>().map(|()| drop(held)));
         tokio::task::yield_now().await;
-        assert!(tasks.records()["crashes"].failing_since.is_some());
+        assert!(tasks.records()["crashes"].has_crashed);
         tasks.stop();
         assert!(tokio::time::timeout(Duration::from_secs(60), dropped).await.is_ok());
     }

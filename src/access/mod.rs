@@ -8,6 +8,8 @@
 mod accounts;
 pub(crate) mod issuers;
 pub(crate) mod passwords;
+mod refusals;
+mod robots;
 pub(crate) mod token;
 
 use std::collections::HashMap;
@@ -28,11 +30,12 @@ use uuid::Uuid;
 use crate::documents::access::Permission;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
 use crate::secret::{ClusterSecret, Secret};
-use crate::timestamp::duration;
+use crate::timestamp::expiry;
 pub(crate) use accounts::Reason;
 use accounts::{Accounts, Identity, KINDS};
 use issuers::Issuers;
 use passwords::Passwords;
+use refusals::LoginRefusals;
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
 
 /// Members of this group may do everything, whatever the access rules say.
@@ -45,15 +48,14 @@ pub(crate) const OPERATOR: &str = "operator";
 const BEARERS_MAX: usize = 1000;
 const BEARER_HEADER_MAX: usize = 2048;
 
-/// How long before its expiry the log mentions a robot's token.
-const ANNOUNCED: Duration = Duration::from_secs(14 * DAY.as_secs());
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-
 /// Why a client cannot log in.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoginError {
     #[error("wrong name or password")]
     WrongPassword,
+    /// Whoever has the token may know this.
+    #[error("this token of robot:{robot} {}; get a new one with `flotilla robot token {robot}`", expiry(*.at))]
+    Expired { robot: String, at: Duration },
     /// The token of an issuer, used as a password.
     #[error("the token that you used as a password is not accepted: {0}")]
     InvalidIdToken(String),
@@ -82,6 +84,7 @@ struct AccessInner {
     /// Whether clients must log in. Otherwise, everyone may do everything.
     is_required: bool,
     passwords: Passwords,
+    refusals: LoginRefusals,
     /// The senders of `Authorization` headers whose access tokens were verified.
     bearers: Cache<Vec<u8>, Bearer>,
     issuers: Issuers,
@@ -165,6 +168,7 @@ impl Access {
             secret,
             is_required,
             passwords: Passwords::new(),
+            refusals: LoginRefusals::default(),
             bearers: Cache::new(BEARERS_MAX),
             issuers: Issuers::new(kubernetes.clone()),
             kubernetes,
@@ -178,6 +182,19 @@ impl Access {
     /// Whether clients must log in.
     pub(crate) fn is_required(&self) -> bool {
         self.0.is_required
+    }
+
+    /// The logins that were refused for a reason that an operator can fix.
+    pub(crate) fn refusals(&self) -> &LoginRefusals {
+        &self.0.refusals
+    }
+
+    /// Reads the accounts if they have changed, as a request would.
+    pub(crate) async fn refresh(&self) -> Result<(), StorageError> {
+        if self.0.is_required {
+            self.accounts().await?;
+        }
+        Ok(())
     }
 
     /// The cluster's id, which access tokens and proofs name.
@@ -217,9 +234,12 @@ impl Access {
             return Ok(known);
         }
         let registry = self.0.consensus.registry().clone();
-        let read = tokio::task::spawn_blocking(move || Accounts::read(&registry, changed, &known)).await;
+        let former = known.clone();
+        let read = tokio::task::spawn_blocking(move || Accounts::read(&registry, changed, &former)).await;
         let read = Arc::new(read.map_err(|error| StorageError::Corrupt { what: format!("accounts: {error}") })??);
         *self.0.accounts.lock() = read.clone();
+        let revision = |accounts: &Accounts, name: &str| accounts.account(name).map(|account| account.revision);
+        self.0.refusals.forget(|subject| revision(&known, subject) != revision(&read, subject));
         // They hold the former accounts.
         self.0.bearers.clear();
         Ok(read)
@@ -274,21 +294,10 @@ impl Access {
         let passwords = &self.0.passwords;
         let failed = |error| Err(passwords.refuse_token(address, name, password, error));
         if token::is_robot_token(password) {
-            let hash: [u8; 32] = Sha256::digest(password).into();
-            let now = Duration::from_millis(self.0.consensus.now_ms());
-            if let Some((robot, expires)) = accounts.tokens.get(&hash)
-                && expires.is_none_or(|expires| now < expires)
-            {
-                if let Some(left) = expires.map(|expires| expires - now).filter(|left| *left < ANNOUNCED) {
-                    self.announce_expiry(robot.name.clone(), left);
-                }
-                let expires_ms = expires.map(|expires| expires.as_millis() as u64);
-                let client = Client::new(robot.clone(), Login::RobotToken, accounts.clone());
-                return Ok(Arc::new(Client { expires_ms, credential: Some(hash.to_vec()), ..client }));
-            }
-            return failed(LoginError::WrongPassword);
+            return self.log_in_robot(password, &accounts).or_else(failed);
         }
         if let Some(url) = issuers::named_issuer(password) {
+            let subject = if accounts.issuers(&url).next().is_some() { &url } else { "kubernetes" };
             let mut verified = None;
             for issuer in accounts.issuers(&url) {
                 verified = Some(self.0.issuers.verify(password, Some(issuer)).await);
@@ -302,9 +311,14 @@ impl Access {
             };
             let verified = match verified {
                 Ok(verified) => verified,
-                Err(error @ LoginError::Unavailable(_)) => return Err(error),
+                Err(LoginError::Unavailable(what)) => {
+                    let remedy = "Check that this node can reach it, and `url` and `ca` in `flotilla get issuer`";
+                    self.0.refusals.note(subject, format!("{what} does not answer"), remedy.to_owned());
+                    return Err(LoginError::Unavailable(what));
+                }
                 Err(error) => return failed(error),
             };
+            self.0.refusals.forget(|refused| refused == subject);
             // ServiceAccounts have none.
             let credential = accounts.credentials(&verified.name, &verified.groups).pop().map(|(terms, _)| terms);
             let identity = Arc::new(Identity::new(&verified.name, verified.groups));
@@ -385,11 +399,6 @@ impl Access {
         Ok(allowed.then_some(Reason::Kubernetes))
     }
 
-    /// Whether there is a user with this name. Uses the accounts of the last request.
-    pub(crate) fn is_user(&self, name: &str) -> bool {
-        self.0.accounts.lock().passwords.contains_key(name)
-    }
-
     /// Why an account or the members of a group may do something.
     ///
     /// # Errors
@@ -423,27 +432,6 @@ impl Access {
             _ => None,
         };
         Ok(Explained { reason, exists, rule })
-    }
-
-    /// Logs that a token in use expires soon, once a day for each robot.
-    fn announce_expiry(&self, robot: Arc<str>, left: Duration) {
-        let mut announced = self.0.announced.lock();
-        if announced.get(&robot).is_none_or(|at| at.elapsed() > DAY) {
-            tracing::warn!(
-                robot = &*robot,
-                left = duration(Duration::from_secs(left.as_secs())),
-                "the token of a robot expires soon: give it a new one"
-            );
-            announced.insert(robot, Instant::now());
-        }
-    }
-
-    /// When the next robot's token expires, in seconds since the Unix epoch; 0 if none does.
-    pub(crate) fn next_expiry(&self) -> u64 {
-        let accounts = self.0.accounts.lock().clone();
-        let now = Duration::from_millis(self.0.consensus.now_ms());
-        let expiries = accounts.tokens.values().filter_map(|(_, expires)| *expires).filter(|expires| *expires > now);
-        expiries.min().unwrap_or_default().as_secs()
     }
 }
 

@@ -12,6 +12,7 @@ use crate::http::guard::Guard;
 use crate::http::request::query;
 use crate::http::revision::at_revision;
 use crate::node::Node;
+use crate::timestamp::{expiry, now};
 
 /// Whether an account may do something, and why.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -56,6 +57,9 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
         name => format!("user:{name}"),
     };
     let Explained { reason, exists, rule } = guard.access().explain(&who, needed, repository.as_ref()).await?;
+    if let Some(ended) = guard.access().robot_expiries().get(&*who).filter(|ends| **ends <= now()) {
+        return Ok(ExplainedAccess { allowed: false, reason: format!("its last token {}", expiry(*ended)) });
+    }
     Ok(ExplainedAccess {
         allowed: reason.is_some(),
         reason: match reason {

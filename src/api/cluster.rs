@@ -6,8 +6,10 @@ use flotilla_storage::StorageError;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::repositories::{Sort, first_by};
-use super::status::{Blobs, ClusterStatus, Leader, NodeStatus, Role};
+use super::status::{ClusterStatus, Leader};
 use crate::cluster::recovery::is_recovery_requested;
+use crate::health::members::{Blobs, NodeStatus, Role};
+use crate::health::{self, Health};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
 use crate::node::Node;
@@ -31,7 +33,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     params((
         "current" = Option<bool>, Query,
         description = "Only answer if a majority confirms that this node knows the current members",
-    )),
+    ), ("tasks" = Option<bool>, Query, description = "Include the background tasks of all nodes")),
     responses(
         (status = 200, body = ClusterStatus, description = "The state of the cluster and its members"),
         (status = 503, description = "This node does not belong to a cluster yet, or there is no quorum"),
@@ -44,7 +46,11 @@ async fn cluster(node: web::Data<Node>, request: HttpRequest) -> Result<web::Jso
     }
     let config = node.config.clone();
     let recovers = blocking_http(move || Ok::<_, HttpError>(is_recovery_requested(&config.data_dir))).await?;
-    Ok(web::Json(ClusterStatus { recovers, ..status(&node.consensus).await? }))
+    let mut status = ClusterStatus { recovers, ..status(&node).await? };
+    if query(&request, "tasks").is_none_or(|tasks| tasks != "true") {
+        status.tasks.clear();
+    }
+    Ok(web::Json(status))
 }
 
 /// Completes the upgrade to a new release. Older releases can no longer be used afterwards.
@@ -62,10 +68,15 @@ async fn upgrade(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
 ///
 /// # Errors
 /// 503 if this node does not belong to a cluster yet.
-pub(crate) async fn status(consensus: &Consensus) -> Result<ClusterStatus, HttpError> {
+pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, HttpError> {
+    let consensus = &node.consensus;
     let none_yet = || HttpError::unavailable("this node does not belong to a cluster yet");
     let cluster_id = consensus.registry().cluster_id()?.ok_or_else(none_yet)?;
-    let mut status = state(consensus, cluster_id.to_string());
+    let (raft, nodes) = (consensus.status(), health::members::members(consensus));
+    let Health { problems, tasks } = health::of_cluster(node, &nodes).await?;
+    let (id, replicas) = (cluster_id.to_string(), consensus.fewest_replicas());
+    let mut status =
+        ClusterStatus { tasks, ..ClusterStatus::new(id, raft.term, raft.commit_index, nodes, problems, replicas) };
     status.upgrade = consensus.upgrade_waits_for();
     status.responded = node_id_text(consensus.node_id());
     status.level = consensus.level();
@@ -80,61 +91,4 @@ pub(crate) async fn status(consensus: &Consensus) -> Result<ClusterStatus, HttpE
     })
     .await?;
     Ok(status)
-}
-
-fn state(consensus: &Consensus, cluster_id: String) -> ClusterStatus {
-    let raft = consensus.status();
-    // An unreachable leader remains known until the next election, but should not be reported.
-    let leader = raft.leader.filter(|leader| consensus.reachable(*leader) && consensus.quorum_reachable());
-    let members = consensus.members();
-    let name = |id: NodeId| {
-        members.iter().find(|member| member.id == id).map_or_else(String::new, |member| member.record.name.clone())
-    };
-    let mut nodes: Vec<_> =
-        members.iter().map(|member| node_status(consensus, member, leader, raft.commit_index)).collect();
-    nodes.sort_by(|one: &NodeStatus, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
-    ClusterStatus::new(
-        cluster_id,
-        raft.term,
-        raft.commit_index,
-        leader.map(|id| Leader { id: node_id_text(id), name: name(id) }),
-        nodes,
-        consensus.fewest_replicas(),
-    )
-}
-
-fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_index: u64) -> NodeStatus {
-    let pong = consensus.pong_of(member.id);
-    let role = match member.voter {
-        true if leader == Some(member.id) => Role::Leader,
-        true => Role::Follower,
-        false => Role::Learner,
-    };
-    NodeStatus {
-        id: node_id_text(member.id),
-        name: member.record.name.clone(),
-        url: member.record.url.clone(),
-        role,
-        waits_for: consensus.waits_for(member),
-        reachable: pong.is_some(),
-        outdated_disk: consensus.has_lost_log(member.id),
-        version: pong.as_ref().map(|pong| pong.version.clone()),
-        applied_index: pong.as_ref().map(|pong| pong.applied_index),
-        lag: pong.as_ref().map(|pong| commit_index.saturating_sub(pong.applied_index)),
-        blobs: pong.as_ref().map(|pong| Blobs {
-            held: pong.blobs.held,
-            held_bytes: pong.blobs.held_bytes,
-            missing: pong.blobs.missing,
-            missing_bytes: pong.blobs.missing_bytes,
-            nowhere: pong.blobs.nowhere,
-            nowhere_bytes: pong.blobs.nowhere_bytes,
-            surplus: pong.blobs.surplus,
-            fetch_rate: pong.blobs.repair_rate,
-            compared: pong.blobs.layout_revision >= consensus.layout_revision(),
-        }),
-        zone: member.seat.zone.clone(),
-        draining: member.seat.draining,
-        clock_off_ms: consensus.clock_off_ms(member.id),
-        secret: pong.map(|pong| format!("{:08x}", pong.secret)),
-    }
 }

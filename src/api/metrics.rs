@@ -58,6 +58,8 @@ fn page(node: &Node) -> String {
     counter("raft_snapshots_built", "Snapshots built by this node", built);
     counter("raft_snapshots_sent", "Snapshots sent to followers", sent);
     counter("raft_snapshots_installed", "Snapshots installed from a leader", installed);
+    node.problems.register(&mut registry);
+    node.guard.access().refusals().register(&mut registry);
     node.requests.register(&mut registry);
     node.admission.metrics.register(&mut registry);
     node.secret.register(&mut registry);

@@ -106,7 +106,8 @@ async fn post_token(
     }
     node.guard.check_password_is_private(&connection)?;
     let (name, password) = (form.username, form.password);
-    request.extensions_mut().insert(HandlerNotes { login: Some(name.clone()), ..HandlerNotes::default() });
+    let login = node.guard.access().claimed_account(&name, &password);
+    request.extensions_mut().insert(HandlerNotes { login, ..HandlerNotes::default() });
     let client = node.guard.access().log_in(&name, &password, connection.address).await.map_err(refused)?;
     request.extensions_mut().insert(HandlerNotes { client: Some(client.clone()), ..HandlerNotes::default() });
     issue(&node.guard, &client, form.scopes.iter().map(String::as_str))

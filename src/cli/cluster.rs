@@ -11,12 +11,11 @@ use super::api::{self, Node, Query};
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
 use super::output::{complain, say, table};
-use crate::api::status::{ClusterStatus, NodeStatus, Verdict};
+use super::status::Status;
+use crate::api::status::{ClusterStatus, Verdict};
 use crate::cluster::recovery::StartRequest;
+use crate::health::members::NodeStatus;
 use crate::kubernetes::Installation;
-
-/// Exit status if no node answered.
-const EXIT_NO_ANSWER: u8 = 2;
 
 /// How long a pod may take to start or end, and how often to check.
 const CHANGE_MAX: Duration = Duration::from_secs(300);
@@ -33,17 +32,6 @@ pub(super) enum Cluster {
     /// Complete the upgrade to a new release now instead of after a day. After that, no node can go back to the previous release
     Upgrade(Node),
     Recover(Recover),
-}
-
-/// Print the members of the cluster, and how many nodes it can lose.
-///
-/// The column `blob files` does not include blobs of up to 12 KiB, which every node stores in the replicated state.
-///
-/// Exit status: 0 if the cluster is healthy, 1 if it is degraded or has no quorum, 2 if no node answers.
-#[derive(Debug, clap::Args)]
-pub(super) struct Status {
-    #[command(flatten)]
-    query: Query,
 }
 
 impl Cluster {
@@ -271,63 +259,5 @@ impl Resize {
             );
             tokio::time::sleep(LOOK_EVERY).await;
         }
-    }
-}
-
-impl Status {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        match api::run(self.query.print(Method::GET, "/api/v1/cluster", render)) {
-            Ok(ClusterStatus { verdict: Verdict::Healthy, .. }) => Ok(ExitCode::SUCCESS),
-            Ok(_) => Ok(ExitCode::FAILURE),
-            Err(error) => {
-                complain(format_args!("{error:#}"));
-                Ok(ExitCode::from(EXIT_NO_ANSWER))
-            }
-        }
-    }
-}
-
-fn render(status: &ClusterStatus) -> String {
-    let leader = status.leader.as_ref().map_or("none", |leader| &leader.name);
-    // Releases before 0.12 do not report it.
-    let level = if status.level > 0 { format!("  level {}", status.level) } else { String::new() };
-    let heads = ["name", "id", "role", "zone", "url", "version", "lag", "blob files", "missing", "secret", "state"];
-    let mut table = table(heads);
-    table.add_rows(status.nodes.iter().map(row));
-    format!(
-        "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}",
-        status.cluster_id,
-        status.term,
-        status.commit_index,
-        table.trim_fmt(),
-        status.sentence()
-    )
-}
-
-fn row(node: &NodeStatus) -> [String; 11] {
-    let number = |number: Option<u64>| number.map_or("?".to_owned(), |number| number.to_string());
-    [
-        node.name.clone(),
-        node.id.clone(),
-        format!("{:?}", node.role).to_lowercase(),
-        node.zone.clone(),
-        node.url.clone(),
-        node.version.clone().unwrap_or("?".to_owned()),
-        number(node.lag),
-        number(node.blobs.map(|blobs| blobs.held)),
-        number(node.blobs.map(|blobs| blobs.missing)),
-        node.secret.clone().unwrap_or("?".to_owned()),
-        state(node),
-    ]
-}
-
-fn state(node: &NodeStatus) -> String {
-    match (&node.waits_for, node.blobs) {
-        _ if node.outdated_disk => "must be rebuilt".to_owned(),
-        _ if !node.reachable => "unreachable".to_owned(),
-        (_, Some(blobs)) if node.draining && blobs.is_drained() => "drained".to_owned(),
-        _ if node.draining => "draining".to_owned(),
-        (Some(waits_for), _) => format!("no vote yet: {waits_for}"),
-        (None, _) => "ok".to_owned(),
     }
 }

@@ -14,8 +14,9 @@ use super::input;
 use super::output::{say, table};
 use crate::api::documents::DocumentChanges;
 use crate::api::former::with_kind;
-use crate::api::status::{ClusterStatus, NodeStatus};
+use crate::api::status::ClusterStatus;
 use crate::documents::parse_all;
+use crate::health::members::NodeStatus;
 
 /// Print and replace the settings; today: `flotilla get settings` and `flotilla apply`
 #[derive(Debug, clap::Subcommand)]

@@ -29,6 +29,7 @@ mod retention;
 mod scrub;
 mod secret;
 mod serve;
+mod status;
 #[cfg(test)]
 mod surface_tests;
 mod tag;
@@ -64,7 +65,7 @@ enum Command {
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Print the state of the cluster (short for `cluster status`)
-    Status(cluster::Status),
+    Status(status::Status),
     Drill(drill::Drill),
     Export(archive::Export),
     Fsck(fsck::Fsck),

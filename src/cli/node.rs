@@ -11,8 +11,9 @@ use super::data_dir::AtNextStart;
 use super::former;
 use super::output::say;
 use crate::api::nodes::Removed;
-use crate::api::status::{ClusterStatus, NodeStatus, Verdict};
+use crate::api::status::{ClusterStatus, Verdict};
 use crate::cluster::recovery::StartRequest;
+use crate::health::members::NodeStatus;
 
 /// How often to check the progress of a drain.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -274,7 +275,7 @@ impl Remove {
 /// Prints how many more nodes the cluster can lose, because with one member fewer that may be none.
 async fn say_outlook(node: &Node) -> anyhow::Result<()> {
     let (status, _): (ClusterStatus, _) = node.get("/api/v1/cluster").await?;
-    say(status.sentence());
+    say(status.summary());
     Ok(())
 }
 

@@ -118,6 +118,7 @@ pub(crate) fn recover_if_requested(
     }
     if !StartRequest::has_begun(dir)? {
         let (own, dialer) = (node_id::load_or_make(dir)?, dialer()?);
+        tracing::info!("before forming a new cluster, waiting {QUORUM_WITHIN:?} for a majority of the old one");
         let majority = recovery::majority_runs(dir, own, &dialer, QUORUM_WITHIN);
         if tokio::runtime::Handle::current().block_on(majority).context("cannot recover the cluster")? {
             tracing::warn!("ignoring the request to form a new cluster: a majority of the old one is running again");

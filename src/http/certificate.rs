@@ -27,7 +27,7 @@ use crate::blocking::blocking;
 use crate::config::TlsFiles;
 use crate::pem;
 use crate::secret::ClusterSecret;
-use crate::timestamp::now;
+use crate::timestamp::{now, rfc3339};
 
 /// How often to check the files for changes. Kubernetes replaces symbolic links, which file events do not report.
 const LOOK_EACH: Duration = Duration::from_secs(10);
@@ -229,7 +229,7 @@ impl PortCertificate {
             let read = read.context("cannot reload a certificate; the previous one remains in use")?;
             if !read.is(&self.current.read()) {
                 *self.current.write() = read;
-                tracing::info!(ends_at = self.ends_at(), "reloaded a certificate");
+                tracing::info!(ends_at = rfc3339(self.ends_at() * 1000), "reloaded a certificate");
             }
         }
         Ok(())

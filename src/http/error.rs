@@ -267,6 +267,7 @@ impl From<LoginError> for HttpError {
         let message = refused.to_string();
         match refused {
             LoginError::WrongPassword
+            | LoginError::Expired { .. }
             | LoginError::InvalidIdToken(_)
             | LoginError::InvalidToken
             | LoginError::Malformed => Self::unauthorized(message),
@@ -324,7 +325,6 @@ impl From<Refusal> for HttpError {
 impl From<StorageError> for HttpError {
     fn from(error: StorageError) -> Self {
         if matches!(error, StorageError::Full { .. }) {
-            tracing::warn!(%error, "refused a push because the disk is nearly full");
             return Self::unavailable("this node's disk is nearly full; pulls still work");
         }
         if error.is_out_of_files() {

@@ -150,8 +150,7 @@ impl Guard {
                 user_agent: request.headers().get(USER_AGENT).cloned(),
                 login: authorization
                     .and_then(decode_basic)
-                    .map(|(name, _)| name)
-                    .filter(|name| self.access.is_user(name)),
+                    .and_then(|(name, password)| self.access.claimed_account(&name, &password)),
                 client: None,
                 reason: None,
                 repository: route.as_ref().ok().and_then(|route| route.repository().cloned()),
@@ -234,7 +233,7 @@ impl Guard {
             Err(error @ (LoginError::InvalidToken | LoginError::Malformed)) => {
                 return Err(log_in(error.into(), Some("invalid_token")));
             }
-            Err(error @ (LoginError::WrongPassword | LoginError::InvalidIdToken(_))) => {
+            Err(error @ (LoginError::WrongPassword | LoginError::Expired { .. } | LoginError::InvalidIdToken(_))) => {
                 return Err(log_in(error.into(), None));
             }
             Err(error) => return Err(error.into()),
@@ -285,6 +284,9 @@ impl Guard {
         if connection.is_private || self.accepts_insecure {
             return Ok(());
         }
+        let reason = format!("logging in needs HTTPS, but {} used plain HTTP", connection.address);
+        let remedy = "Set `tls.enabled`. If that address is a TLS proxy, add it to `trusted_proxies` instead";
+        self.access.refusals().note("plain HTTP", reason, remedy.to_owned());
         let message = "logging in needs HTTPS, or anyone on the network could read the password: use https://, add the TLS \
                        proxy to trusted_proxies, or set auth = insecure";
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
@@ -428,7 +430,7 @@ pub(crate) async fn guard(
     }
     if let Some(notes) = request.as_ref().and_then(|request| request.extensions_mut().remove::<HandlerNotes>()) {
         record.note(|audited| {
-            audited.login = notes.login.filter(|name| guard.access.is_user(name)).or(audited.login.take());
+            audited.login = notes.login.or(audited.login.take());
             audited.client = notes.client.or(audited.client.take());
             audited.also.extend(notes.also);
         });

@@ -8,6 +8,7 @@ use flotilla_raft::{Consensus, Task};
 
 use super::Installation;
 use super::events::{ClusterView, Notice, Watch};
+use crate::problems::Problems;
 
 /// How often to look.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -16,18 +17,17 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 const PENDING_MAX: usize = 100;
 
 /// Serves an installation until its node stops.
-pub(crate) struct Controller<Authority, Damaged> {
+pub(crate) struct Controller<Authority> {
     pub(crate) installation: Installation,
     pub(crate) consensus: Consensus,
     /// Returns the certificate authority of the cluster, in PEM format.
     pub(crate) authority: Authority,
     /// Whether it issues the webhooks' certificate.
     pub(crate) signs_webhooks: bool,
-    /// Returns the number of damaged files that this node has found since its start.
-    pub(crate) damaged: Damaged,
+    pub(crate) problems: Problems,
 }
 
-impl<Authority: Fn() -> String, Damaged: Fn() -> u64> Controller<Authority, Damaged> {
+impl<Authority: Fn() -> String> Controller<Authority> {
     /// Runs until the node stops.
     pub(crate) async fn run(self, task: Task) {
         // Until the API server has answered, no member counts as one without a pod.
@@ -86,8 +86,7 @@ impl<Authority: Fn() -> String, Damaged: Fn() -> u64> Controller<Authority, Dama
         ClusterView {
             name: consensus.record().name.clone(),
             leads,
-            quorum_lost_for: consensus.quorum_lost_for(),
-            damaged: (self.damaged)(),
+            problems: self.problems.lasting(),
             draining,
             without_pod: without_pod.collect(),
             replicas,

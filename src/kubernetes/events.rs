@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a majority must be unreachable before this is reported.
-const QUORUM_LOST_FOR: Duration = Duration::from_secs(10);
+use crate::problems::{Problem, ProblemKind};
 
 /// How long a drain may move no blobs before it counts as stuck.
 const DRAIN_STUCK_AFTER: Duration = Duration::from_secs(10 * 60);
@@ -12,19 +11,19 @@ const DRAIN_STUCK_AFTER: Duration = Duration::from_secs(10 * 60);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Notice {
     /// One word in camel case, as `kubectl get events` shows it.
-    pub(crate) reason: &'static str,
+    pub(crate) reason: String,
     pub(crate) message: String,
     /// Whether someone should act.
     pub(crate) is_warning: bool,
 }
 
 impl Notice {
-    pub(crate) fn normal(reason: &'static str, message: String) -> Self {
-        Self { reason, message, is_warning: false }
+    pub(crate) fn normal(reason: &str, message: String) -> Self {
+        Self { reason: reason.to_owned(), message, is_warning: false }
     }
 
-    pub(crate) fn warning(reason: &'static str, message: String) -> Self {
-        Self { reason, message, is_warning: true }
+    pub(crate) fn warning(reason: &str, message: String) -> Self {
+        Self { reason: reason.to_owned(), message, is_warning: true }
     }
 }
 
@@ -34,9 +33,7 @@ pub(super) struct ClusterView {
     /// Its own name.
     pub(super) name: String,
     pub(super) leads: bool,
-    pub(super) quorum_lost_for: Duration,
-    /// The number of damaged files that it has found since its start.
-    pub(super) damaged: u64,
+    pub(super) problems: Vec<Problem>,
     /// The node that is being drained, and how many blobs are left on it.
     pub(super) draining: Option<(String, u64)>,
     /// Members whose pods the StatefulSet no longer has.
@@ -49,7 +46,8 @@ pub(super) struct ClusterView {
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     last: ClusterView,
-    has_quorum: Option<bool>,
+    /// The problems that this node has reported.
+    reported: Vec<Problem>,
     /// The members without pods that were reported.
     without_pod: Vec<String>,
     /// Since when a drain has moved nothing, and whether this was reported.
@@ -64,26 +62,7 @@ impl Watch {
         if seen.leads && !self.last.leads {
             notices.push(Notice::normal("LeaderElected", format!("{name} is the leader")));
         }
-        let has_quorum = seen.quorum_lost_for < QUORUM_LOST_FOR;
-        match self.has_quorum.replace(has_quorum) {
-            Some(true) if !has_quorum => notices.push(Notice::warning(
-                "QuorumLost",
-                format!(
-                    "{name} cannot reach a majority of the voters: images can be pulled, but nothing can be written"
-                ),
-            )),
-            Some(false) if has_quorum => {
-                notices
-                    .push(Notice::normal("QuorumRegained", format!("{name} reaches a majority of the voters again")));
-            }
-            _ => {}
-        }
-        if let found @ 1.. = seen.damaged.saturating_sub(self.last.damaged) {
-            let blobs = if found == 1 { "blob" } else { "blobs" };
-            let message =
-                format!("{name} found {found} damaged {blobs} and is replacing them from other nodes: check its disk");
-            notices.push(Notice::warning("BlobDamaged", message));
-        }
+        notices.extend(self.changed_problems(&seen));
         notices.extend(self.stuck_drain(&seen, now));
         if seen.without_pod.is_empty() {
             self.without_pod.clear();
@@ -100,6 +79,24 @@ impl Watch {
             notices.push(Notice::warning("MembersWithoutPods", message));
         }
         self.last = seen;
+        notices
+    }
+
+    /// The problems that have begun or ended. What all nodes see is left to the leader, if there is one.
+    fn changed_problems(&mut self, seen: &ClusterView) -> Vec<Notice> {
+        let has = |list: &[Problem], problem: &Problem| list.iter().any(|other| other.key() == problem.key());
+        let ended = self.reported.extract_if(.., |problem| !has(&seen.problems, problem)).map(|problem| {
+            let reason = if problem.is(ProblemKind::NoQuorum) { "QuorumRegained" } else { "ProblemResolved" };
+            Notice::normal(reason, format!("resolved: {problem}"))
+        });
+        let mut notices: Vec<_> = ended.collect();
+        for problem in &seen.problems {
+            let is_own = seen.leads || !problem.nodes.is_empty() || problem.is(ProblemKind::NoQuorum);
+            if is_own && !has(&self.reported, problem) {
+                notices.push(Notice::warning(&reason(problem), format!("{problem}. {}", problem.remedy)));
+                self.reported.push(problem.clone());
+            }
+        }
         notices
     }
 
@@ -128,13 +125,22 @@ impl Watch {
     }
 }
 
+/// The name of a problem in camel case. Two Events are older than the names, and keep their reasons.
+fn reason(problem: &Problem) -> String {
+    match &problem.name {
+        _ if problem.is(ProblemKind::NoQuorum) => "QuorumLost".to_owned(),
+        _ if problem.is(ProblemKind::DamageFound) => "BlobDamaged".to_owned(),
+        name => name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     type Change = (fn(&mut ClusterView), &'static str);
 
-    fn reasons(watch: &mut Watch, seen: &ClusterView, now: Instant) -> Vec<&'static str> {
+    fn reasons(watch: &mut Watch, seen: &ClusterView, now: Instant) -> Vec<String> {
         watch.notice(seen.clone(), now).into_iter().map(|notice| notice.reason).collect()
     }
 
@@ -143,11 +149,13 @@ mod tests {
         let (mut watch, now) = (Watch::default(), Instant::now());
         let mut seen = ClusterView { name: "n-0".into(), replicas: 3, ..ClusterView::default() };
         assert_eq!(reasons(&mut watch, &seen, now), [""; 0]);
-        let changes: [Change; 4] = [
+        let changes: [Change; 6] = [
             (|seen| seen.leads = true, "LeaderElected"),
-            (|seen| seen.quorum_lost_for = QUORUM_LOST_FOR, "QuorumLost"),
-            (|seen| seen.quorum_lost_for = Duration::ZERO, "QuorumRegained"),
-            (|seen| seen.damaged += 2, "BlobDamaged"),
+            (|seen| seen.problems.push(Problem::new(ProblemKind::NoQuorum, "", "", "")), "QuorumLost"),
+            (|seen| seen.problems.clear(), "QuorumRegained"),
+            (|seen| seen.problems.push(Problem::new(ProblemKind::DamageFound, "", "", "")), "BlobDamaged"),
+            (|seen| seen.problems.clear(), "ProblemResolved"),
+            (|seen| seen.problems.push(Problem::new(ProblemKind::DiskNearlyFull, "", "", "")), "DiskNearlyFull"),
         ];
         for (change, reason) in changes {
             change(&mut seen);

@@ -1,22 +1,24 @@
 //! The page about the nodes.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytesize::ByteSize;
 use maud::{Markup, html};
 
-use super::{Live, Page};
+use super::{Live, Page, ago};
 use crate::api::cluster::status;
 use crate::api::report::{self, NodeReport};
-use crate::api::status::{NodeStatus, Role, Verdict};
+use crate::api::status::Verdict;
+use crate::health::members::{NodeStatus, Role};
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::last_hour::MINUTES;
 use crate::http::request::client;
 use crate::node::Node;
 use crate::node_id::node_id_text;
+use crate::problems::{Problem, ProblemKind};
 use crate::timestamp::duration;
 
 /// The size of a chart and its bars, in units of its own. The stylesheet stretches it.
@@ -28,7 +30,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// `GET /ui/cluster`
 pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
-    let status = status(&node.consensus).await?;
+    let status = status(&node).await?;
     let reports: BTreeMap<_, _> =
         report::all(&node).await?.into_iter().map(|(id, report)| (node_id_text(id), report)).collect();
     let is_unique = |name: &str| status.nodes.iter().filter(|node| node.name == name).count() == 1;
@@ -54,11 +56,12 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     };
     let content = html! {
         h1 { "Cluster" }
-        p.verdict.(class) { (status.sentence()) }
+        p.verdict.(class) { (with_code(&status.sentence())) }
+        @for found in &status.problems { (problem(found, node.consensus.now_ms())) }
         div.charts { (chart("Manifests pulled", &pulls)) (chart("Manifests pushed", &pushes)) }
         @if !silent.is_empty() { p.count { "The charts do not include " (silent.join(", ")) "." } }
         @if !restarts.is_empty() { p.count { "The charts begin when a node starts: " (restarts.join(", ")) "." } }
-        div.scroll { table {
+        div.scroll { table.nodes {
             thead { tr {
                 th { "Node" } th { "Role" } th.minor { "Version" } th.number.minor { "Blobs" } th.number.minor { "Size" } th.number { "Missing copies" }
                 th.number.minor { "Entries behind" } th.number { "Free space" }
@@ -87,6 +90,22 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         }
     };
     Ok(Page { title: "Cluster", client: &client, freshness: Freshness::Current, live: Live::Always }.show(&content))
+}
+
+fn problem(problem: &Problem, now_ms: u64) -> Markup {
+    let since = humantime::parse_rfc3339(&problem.since).ok().and_then(|since| since.duration_since(UNIX_EPOCH).ok());
+    html! {
+        div.verdict.problem.(if problem.degrades && !problem.is(ProblemKind::CopiesUnchecked) { "bad" } else { "warning" }) {
+            small { (problem.name) @if let Some(since) = since { ", began " (ago(now_ms, since.as_millis() as u64)) } }
+            p { strong { (with_code(&problem.to_string())) "." } }
+            p { (with_code(&problem.remedy)) "." }
+        }
+    }
+}
+
+/// A text whose commands are in backticks.
+fn with_code(text: &str) -> Markup {
+    html! { @for (number, part) in text.split('`').enumerate() { @if number % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
 /// A bar for each minute of the last hour.

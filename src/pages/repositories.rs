@@ -61,7 +61,7 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
     found.drain(..skipped.min(found.len()));
     let (searched, now_ms) = (encoded(&search), node.consensus.now_ms());
     let status = match client.may(Permission::Audit, None) {
-        true => Some(cluster::status(&node.consensus).await?),
+        true => Some(cluster::status(&node).await?),
         false => None,
     };
     let trouble = status.filter(|status| status.verdict != Verdict::Healthy);
@@ -69,7 +69,7 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
     let has_next = (end as u64) < total && end <= SKIPPED_MAX;
     let content = html! {
         @if let Some(status) = trouble {
-            p.notice { (status.sentence()) " " a href="/ui/cluster" { "Look at the cluster" } }
+            p.notice { (status.summary()) " " a href="/ui/cluster" { "Look at the cluster" } }
         }
         h1 { "Repositories" }
         form.search method="get" action="/" role="search" {

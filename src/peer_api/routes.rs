@@ -8,10 +8,11 @@ use actix_web::{HttpRequest, HttpResponse, Responder};
 use uuid::Uuid;
 
 use super::{blobs, raft};
+use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::peer_client::COUNT_HEADER;
 use crate::upstream::serve as upstream;
-use crate::{api, oci};
+use crate::{api, health, oci};
 
 /// Registers the routes.
 pub(crate) fn routes(routes: &mut ServiceConfig) {
@@ -42,6 +43,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/orphans", post().to(collect_orphans))
         .route("/peer/v1/pulls", post().to(report_pulls))
         .route("/peer/v1/audit", get().to(audit))
+        .route("/peer/v1/health", get().to(own_health))
         .route("/peer/v1/report", get().to(report));
 }
 
@@ -76,4 +78,8 @@ async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {
 
 async fn report(node: Data<Node>) -> impl Responder {
     api::report::own(&node).await.map(Json)
+}
+
+async fn own_health(node: Data<Node>) -> Result<impl Responder, HttpError> {
+    Ok(Json(health::own(node).await?))
 }

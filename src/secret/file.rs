@@ -111,18 +111,15 @@ impl Secret {
     /// # Errors
     /// The certificate cannot be created.
     pub(crate) fn issue(&self, names: &[String]) -> anyhow::Result<CertifiedKey> {
-        let (valid, others): (Vec<String>, Vec<String>) = {
+        let valid: Vec<String> = {
             let authority = Pem::parse(self.authority.as_bytes())?.certificates()?;
             let (_, authority) = X509Certificate::from_der(&authority[0])?;
-            names.iter().cloned().partition(|name| name.parse::<IpAddr>().is_ok() || is_permitted(&authority, name))
+            names
+                .iter()
+                .filter(|name| name.parse::<IpAddr>().is_ok() || is_permitted(&authority, name))
+                .cloned()
+                .collect()
         };
-        if !others.is_empty() {
-            tracing::warn!(
-                names = others.join(", "),
-                "the certificate is not valid for some names, because the authority in the cluster secret cannot issue \
-                 certificates for them: docs/peers.md says how to replace it"
-            );
-        }
         let (key, now) = (KeyPair::generate()?, SystemTime::now());
         let mut certificate = CertificateParams::new(valid)?;
         certificate.distinguished_name.push(DnType::CommonName, "Flotilla registry");

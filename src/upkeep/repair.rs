@@ -279,7 +279,7 @@ impl Repair {
         match result {
             Ok(true) => {
                 self.failed.remove(&digest);
-                tracing::info!(%digest, "fetched a missing blob");
+                tracing::debug!(%digest, "fetched a missing blob");
             }
             Ok(false) | Err(_) => {
                 let before = self.failed.get(&digest).map(|pause| pause.length);

@@ -158,11 +158,6 @@ impl Scrub {
         self.counted.checked_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// The number of files found damaged since the start.
-    pub(crate) fn damaged_files(&self) -> u64 {
-        self.counted.damaged.load(Ordering::Relaxed)
-    }
-
     /// Counts a damaged file, whether the pass or a read found it.
     fn damaged(&self) {
         self.pass.lock().damaged += 1;

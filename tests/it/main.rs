@@ -37,6 +37,7 @@ mod pages;
 mod peers;
 mod placement;
 mod probes;
+mod problems;
 mod recovery;
 mod referrers;
 mod releases;

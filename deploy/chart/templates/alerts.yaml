@@ -3,6 +3,7 @@
 {{- $of := printf "{namespace=%q, job=%q}" .Release.Namespace $name -}}
 {{- $run := printf "kubectl exec -n %s %s-0 -- /flotilla" .Release.Namespace $name -}}
 {{- $pod := "{{ $labels.pod }}" -}}
+{{- $problem := "{{ $labels.name }}" -}}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -23,6 +24,7 @@ spec:
           for: 1m
           labels: {severity: critical, namespace: {{ .Release.Namespace }}}
           annotations:
+            problem: "no_quorum"
             summary: The registry refuses pushes, because it has no leader.
             description: >-
               Bring back a majority of the nodes. `kubectl get pods -n {{ .Release.Namespace }} -o wide` shows which are
@@ -47,6 +49,7 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
+            problem: "disk_nearly_full"
             summary: The disk of {{ $pod }} is nearly full.
             description: >-
               {{ "{{ $value | humanize1024 }}" }}B are free. Below `FLOTILLA_MIN_FREE`, which is 512 MiB by default, the node refuses pushes. Enlarge
@@ -59,6 +62,7 @@ spec:
           for: 1h
           labels: {severity: critical, namespace: {{ .Release.Namespace }}}
           annotations:
+            problem: "certificate_expiring"
             summary: A certificate of {{ $pod }} expires soon.
             description: >-
               It is valid for another {{ "{{ $value | humanizeDuration }}" }}. `kubectl get certificates -n {{ .Release.Namespace }}`
@@ -69,11 +73,47 @@ spec:
           for: 1h
           labels: {severity: warning}
           annotations:
+            problem: "copies_missing"
             summary: "{{ $pod }} does not have all of its blobs."
             description: >-
               It has been unable to copy {{ "{{ $value }}" }} blobs from other nodes for an hour, so there are fewer copies
               than there should be. `{{ $run }} cluster status` shows nodes that are unreachable: bring them back. If
               `flotilla_blobs_nowhere` is above 0, no running node has a copy: push these images again.
+        - alert: FlotillaPushesRefused
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"disk_full|audit_failing"}) > 0
+          for: 2m
+          labels: {severity: critical, namespace: {{ .Release.Namespace }}}
+          annotations:
+            summary: "A node of the registry refuses pushes: {{ $problem }}."
+            description: "`{{ $run }} status` says what is wrong, and what to do."
+        - alert: FlotillaPodsUnchecked
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"pods_unchecked"}) > 0
+          for: 5m
+          labels: {severity: critical, namespace: {{ .Release.Namespace }}}
+          annotations:
+            summary: "A node of the registry does not check pods: {{ $problem }}."
+            description: "`{{ $run }} status` says what is wrong, and what to do."
+        - alert: FlotillaDegraded
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"node_away|disk_lost|node_behind|copies_unchecked"}) > 0
+          for: 15m
+          labels: {severity: warning, namespace: {{ .Release.Namespace }}}
+          annotations:
+            summary: "The registry has less redundancy than it should: {{ $problem }}."
+            description: "`{{ $run }} status` says what is wrong, and what to do."
+        - alert: FlotillaNeedsAttention
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|upstream_failing|upstream_limiting|logins_refused|robot_expiring|certificate_name|quota_nearly_full|document_ineffective|setting_ineffective|clock_differs|secrets_differ|task_failing"}) > 0
+          for: 15m
+          labels: {severity: warning, namespace: {{ .Release.Namespace }}}
+          annotations:
+            summary: "The registry has a problem: {{ $problem }}."
+            description: "`{{ $run }} status` says what is wrong, and what to do."
+        - alert: FlotillaUpgradeWaiting
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"upgrade_waiting"}) > 0
+          for: 3d
+          labels: {severity: info, namespace: {{ .Release.Namespace }}}
+          annotations:
+            summary: "An upgrade of the registry is not complete: {{ $problem }}."
+            description: "`{{ $run }} status` says what is wrong, and what to do."
         {{- if .Values.backup.enabled }}
         {{- $job := printf "{namespace=%q, cronjob=%q}" .Release.Namespace (printf "%s-backup" $name) }}
         - alert: FlotillaBackupFailing

@@ -198,7 +198,13 @@ impl Consensus {
             })
             .collect();
         let Some(step) = next_step(&standings, self.node_id(), voters_max) else { return Ok(()) };
-        tracing::info!(?step, "changing the voters");
+        let (verb, ids) = match &step {
+            Step::Promote(ids) => ("adding", ids.clone()),
+            Step::Demote(id) => ("removing", BTreeSet::from([*id])),
+        };
+        let names: Vec<_> =
+            members.iter().filter(|member| ids.contains(&member.id)).map(|member| &*member.record.name).collect();
+        tracing::info!("changing the voters: {verb} {}", names.join(", "));
         match step {
             Step::Promote(ids) => self.change(ChangeMembers::AddVoterIds(ids)).await,
             Step::Demote(id) => self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await,

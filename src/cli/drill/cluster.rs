@@ -7,8 +7,9 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::failover::FailoverClient;
-use crate::api::status::{ClusterStatus, Role, Verdict};
+use crate::api::status::{ClusterStatus, Verdict};
 use crate::cli::api::Node;
+use crate::health::members::Role;
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -59,7 +60,7 @@ impl Observer {
         let mut voters = 0;
         for (node, status) in self.registry.nodes().iter().zip(self.statuses().await) {
             let status = status?;
-            ensure!(status.verdict == Verdict::Healthy, "{} reports: {}", node.name, status.sentence());
+            ensure!(status.verdict == Verdict::Healthy, "{} reports: {}", node.name, status.summary());
             voters = status.nodes.iter().filter(|member| member.role != Role::Learner).count();
             ensure!(voters >= wanted, "{} reports {voters} voters instead of {wanted}", node.name);
         }

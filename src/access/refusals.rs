@@ -1,0 +1,68 @@
+//! Logins that were refused for a reason that an operator can fix. Many clients do not show the reason.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+
+use crate::problems::{Problem, ProblemKind};
+
+/// How long a refusal counts as a problem, unless the same login succeeds earlier.
+const REMEMBERED: Duration = Duration::from_secs(10 * 60);
+
+/// The most subjects that are remembered.
+const SUBJECTS_MAX: usize = 50;
+
+/// The recent refusals of one node.
+#[derive(Default)]
+pub(crate) struct LoginRefusals {
+    recent: Mutex<BTreeMap<String, Refused>>,
+    total: Counter,
+}
+
+struct Refused {
+    count: u64,
+    last: Instant,
+    reason: String,
+    remedy: String,
+}
+
+impl LoginRefusals {
+    /// Counts a refusal. The subject must come from the configuration or the state, never from the client.
+    pub(crate) fn note(&self, subject: &str, reason: String, remedy: String) {
+        self.total.inc();
+        let mut recent = self.recent.lock();
+        let count = recent.remove(subject).map_or(1, |before| before.count + 1);
+        if recent.len() < SUBJECTS_MAX {
+            recent.insert(subject.to_owned(), Refused { count, last: Instant::now(), reason, remedy });
+        }
+    }
+
+    /// Forgets the refusals of the subjects that were fixed.
+    pub(super) fn forget(&self, is_fixed: impl Fn(&str) -> bool) {
+        self.recent.lock().retain(|subject, _| !is_fixed(subject));
+    }
+
+    /// One problem for each subject with recent refusals.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let mut recent = self.recent.lock();
+        recent.retain(|_, refused| refused.last.elapsed() < REMEMBERED);
+        let problem = |(subject, Refused { count, reason, remedy, .. }): (&String, &Refused)| {
+            let message =
+                format!("{count} {} refused: {reason}", if *count == 1 { "login was" } else { "logins were" });
+            Problem::new(ProblemKind::LoginsRefused, subject, message, remedy)
+        };
+        recent.iter().map(problem).collect()
+    }
+
+    /// Adds their number to the metrics.
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "access_logins_refused",
+            "Logins refused for a reason that an operator can fix",
+            self.total.clone(),
+        );
+    }
+}

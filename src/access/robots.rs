@@ -1,0 +1,81 @@
+//! Logins of robots, and when their tokens expire.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use sha2::{Digest as _, Sha256};
+
+use super::accounts::Accounts;
+use super::{Access, Client, Login, LoginError, token};
+use crate::timestamp::{duration, expiry};
+
+/// How long before its expiry the log mentions a robot's token.
+const ANNOUNCED: Duration = Duration::from_secs(14 * DAY.as_secs());
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl Access {
+    /// Checks the token of a robot.
+    pub(super) fn log_in_robot(&self, token: &str, accounts: &Arc<Accounts>) -> Result<Arc<Client>, LoginError> {
+        let (hash, now) = (hash(token), Duration::from_millis(self.0.consensus.now_ms()));
+        let (robot, expires) = accounts.tokens.get(&hash).ok_or(LoginError::WrongPassword)?;
+        match *expires {
+            Some(at) if at <= now => {
+                let name = robot.name.trim_start_matches("robot:").to_owned();
+                let remedy = format!("Give the client a new one: `flotilla robot token {name}`");
+                self.0.refusals.note(&robot.name, format!("the token of {} {}", robot.name, expiry(at)), remedy);
+                return Err(LoginError::Expired { robot: name, at });
+            }
+            Some(at) if at - now < ANNOUNCED => self.announce_expiry(robot.name.clone(), at - now),
+            _ => {}
+        }
+        let expires_ms = expires.map(|expires| expires.as_millis() as u64);
+        let client = Client::new(robot.clone(), Login::RobotToken, accounts.clone());
+        Ok(Arc::new(Client { expires_ms, credential: Some(hash.to_vec()), ..client }))
+    }
+
+    /// The account that a login is for, if there is one: the user with this name, or the robot with this token, even an
+    /// expired one. Other names may be mistyped passwords. Uses the accounts of the last request.
+    pub(crate) fn claimed_account(&self, name: &str, password: &str) -> Option<String> {
+        let accounts = self.0.accounts.lock().clone();
+        let robot = token::is_robot_token(password).then(|| accounts.tokens.get(&hash(password))).flatten();
+        robot
+            .map(|(robot, _)| robot.name.to_string())
+            .or_else(|| accounts.passwords.contains_key(name).then(|| name.to_owned()))
+    }
+
+    /// When the last token of each robot expires, since the Unix epoch; the largest duration if it never does.
+    pub(crate) fn robot_expiries(&self) -> BTreeMap<Arc<str>, Duration> {
+        let (accounts, mut last) = (self.0.accounts.lock().clone(), BTreeMap::new());
+        for (robot, expires) in accounts.tokens.values() {
+            let known = last.entry(robot.name.clone()).or_default();
+            *known = expires.unwrap_or(Duration::MAX).max(*known);
+        }
+        last
+    }
+
+    /// When the next robot's token expires, in seconds since the Unix epoch; 0 if none does.
+    pub(crate) fn next_expiry(&self) -> u64 {
+        let accounts = self.0.accounts.lock().clone();
+        let now = Duration::from_millis(self.0.consensus.now_ms());
+        let expiries = accounts.tokens.values().filter_map(|(_, expires)| *expires).filter(|expires| *expires > now);
+        expiries.min().unwrap_or_default().as_secs()
+    }
+
+    /// Logs that a token in use expires soon, once a day for each robot.
+    fn announce_expiry(&self, robot: Arc<str>, left: Duration) {
+        let mut announced = self.0.announced.lock();
+        if announced.get(&robot).is_none_or(|at| at.elapsed() > DAY) {
+            tracing::warn!(
+                robot = &*robot,
+                left = duration(Duration::from_secs(left.as_secs())),
+                "the token of a robot expires soon: give it a new one"
+            );
+            announced.insert(robot, Instant::now());
+        }
+    }
+}
+
+fn hash(token: &str) -> [u8; 32] {
+    Sha256::digest(token).into()
+}

@@ -1,0 +1,136 @@
+//! `flotilla status`: the members of the cluster, its verdict and its problems.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use super::api::{self, Failure, Query};
+use super::input::duration;
+use super::output::{complain, say, table};
+use crate::api::status::{ClusterStatus, Verdict};
+use crate::health::members::NodeStatus;
+use crate::health::of_members::of_members;
+use crate::health::tasks::TaskStatus;
+use crate::problems::Problem;
+
+/// Exit status if no node answered.
+const EXIT_NO_ANSWER: u8 = 2;
+
+/// How often `--wait` asks.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Print the members of the cluster, how many nodes it can lose, and its problems.
+///
+/// The column `blob files` does not include blobs of up to 12 KiB, which every node stores in the replicated state.
+///
+/// Exit status: 0 if the cluster is healthy, 1 if it is degraded or has no quorum, 2 if no node answers. Only refused
+/// writes and lost redundancy degrade it; other problems are printed as warnings.
+#[derive(Debug, clap::Args)]
+pub(super) struct Status {
+    /// Wait up to this long for the cluster to become healthy, such as 10m
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    wait: Option<Duration>,
+
+    /// Also print the background tasks of all nodes, with their last success and last error
+    #[arg(long)]
+    tasks: bool,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+impl Status {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        let mut status = match api::run(self.ask()) {
+            Ok(status) => status,
+            Err(error) => {
+                complain(format_args!("{error:#}"));
+                return Ok(ExitCode::from(EXIT_NO_ANSWER));
+            }
+        };
+        // Releases before 0.13 list no problems.
+        if status.problems.is_empty() {
+            status.problems = of_members(&status.nodes);
+        }
+        self.query.show(&status, render)?;
+        Ok(if status.verdict == Verdict::Healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    /// The first healthy status, or the last answer when the time is up. Nodes may be restarting in the meantime.
+    async fn ask(&self) -> anyhow::Result<ClusterStatus> {
+        let (began, path) = (Instant::now(), if self.tasks { "/api/v1/cluster?tasks=true" } else { "/api/v1/cluster" });
+        loop {
+            let status = self.query.node.page::<ClusterStatus>(path).await.map(|(status, _)| status);
+            let is_final = match &status {
+                Ok(status) => status.verdict == Verdict::Healthy,
+                Err(failure) => matches!(failure, Failure::Final(_)),
+            };
+            if is_final || began.elapsed() >= self.wait.unwrap_or_default() {
+                return status.map_err(Failure::into_error);
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+fn render(status: &ClusterStatus) -> String {
+    let leader = status.leader.as_ref().map_or("none", |leader| &leader.name);
+    // Releases before 0.12 do not report it.
+    let level = if status.level > 0 { format!("  level {}", status.level) } else { String::new() };
+    let heads = ["name", "id", "role", "zone", "url", "version", "lag", "blob files", "missing", "secret", "state"];
+    let mut table = table(heads);
+    table.add_rows(status.nodes.iter().map(row));
+    format!(
+        "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}{}{}",
+        status.cluster_id,
+        status.term,
+        status.commit_index,
+        table.trim_fmt(),
+        tasks(&status.tasks),
+        status.sentence(),
+        status.problems.iter().map(problem).collect::<String>()
+    )
+}
+
+fn row(node: &NodeStatus) -> [String; 11] {
+    let number = |number: Option<u64>| number.map_or("?".to_owned(), |number| number.to_string());
+    [
+        node.name.clone(),
+        node.id.clone(),
+        format!("{:?}", node.role).to_lowercase(),
+        node.zone.clone(),
+        node.url.clone(),
+        node.version.clone().unwrap_or("?".to_owned()),
+        number(node.lag),
+        number(node.blobs.map(|blobs| blobs.held)),
+        number(node.blobs.map(|blobs| blobs.missing)),
+        node.secret.clone().unwrap_or("?".to_owned()),
+        state(node),
+    ]
+}
+
+fn state(node: &NodeStatus) -> String {
+    match (&node.waits_for, node.blobs) {
+        _ if node.outdated_disk => "must be rebuilt".to_owned(),
+        _ if !node.reachable => "unreachable".to_owned(),
+        (_, Some(blobs)) if node.draining && blobs.is_drained() => "drained".to_owned(),
+        _ if node.draining => "draining".to_owned(),
+        (Some(waits_for), _) => format!("no vote yet: {waits_for}"),
+        (None, _) => "ok".to_owned(),
+    }
+}
+
+fn problem(problem: &Problem) -> String {
+    let Problem { name, since, remedy, .. } = problem;
+    let label = if problem.degrades { "Problem" } else { "Warning" };
+    format!("\n\n{label} {name}, since {since}\n  {problem}.\n  {remedy}.")
+}
+
+fn tasks(tasks: &[TaskStatus]) -> String {
+    let mut table = table(["task", "node", "last success", "last failure", "last error"]);
+    for TaskStatus { node, name, last_success, last_failure, last_error } in tasks {
+        let [success, failure, error] =
+            [last_success, last_failure, last_error].map(|text| text.as_deref().unwrap_or("-"));
+        table.add_row([name, node, success, failure, error]);
+    }
+    if tasks.is_empty() { String::new() } else { format!("\n{}\n\n", table.trim_fmt()) }
+}

@@ -1,0 +1,153 @@
+//! The members of the cluster, as this node knows them from its pings.
+
+use flotilla_raft::{Consensus, Member, NodeId};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::node_id::node_id_text;
+
+/// A member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct NodeStatus {
+    /// Its node id, which is random and stored with its data.
+    pub(crate) id: String,
+    /// Its name.
+    pub(crate) name: String,
+    /// Its URL for clients.
+    pub(crate) url: String,
+    /// Its role in Raft.
+    pub(crate) role: Role,
+    /// Why a learner has no vote yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) waits_for: Option<String>,
+    /// Whether the node that responded can reach it.
+    pub(crate) reachable: bool,
+    /// Whether its disk is an older copy that lacks changes which the node had confirmed. It does not count until it is
+    /// rebuilt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) outdated_disk: bool,
+    /// Its version of Flotilla; null while it is unreachable.
+    pub(crate) version: Option<String>,
+    /// The log index that it has applied; null while it is unreachable.
+    pub(crate) applied_index: Option<u64>,
+    /// The number of log entries that it still has to apply; null while it is unreachable.
+    pub(crate) lag: Option<u64>,
+    /// Its blobs; null while it is unreachable.
+    pub(crate) blobs: Option<Blobs>,
+    /// Its zone. Nodes in the same zone may fail together.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) zone: String,
+    /// Whether it is being drained.
+    #[serde(default)]
+    pub(crate) draining: bool,
+    /// The approximate difference between its clock and the one of the node that responded, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) clock_off_ms: Option<u64>,
+    /// A fingerprint of its cluster secret; missing while it is unreachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) secret: Option<String>,
+}
+
+/// The role of a node in Raft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    /// The voter that orders all changes.
+    Leader,
+    /// A voter.
+    Follower,
+    /// Receives the log, but does not vote.
+    Learner,
+}
+
+/// The blobs that a node has, and those that it should have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Blobs {
+    /// The number of blobs that it should have and has.
+    pub(crate) held: u64,
+    /// Their size in bytes.
+    #[serde(default)]
+    pub(crate) held_bytes: u64,
+    /// The number of blobs that it should have, but does not have yet.
+    pub(crate) missing: u64,
+    /// Their size in bytes.
+    #[serde(default)]
+    pub(crate) missing_bytes: u64,
+    /// The number of missing blobs that no reachable node has.
+    #[serde(default)]
+    pub(crate) nowhere: u64,
+    /// Their size in bytes.
+    #[serde(default)]
+    pub(crate) nowhere_bytes: u64,
+    /// The number of blobs that it only keeps until the nodes that should have them have copied them.
+    #[serde(default)]
+    pub(crate) surplus: u64,
+    /// The maximum rate at which it fetches missing blobs, in bytes per second.
+    #[serde(default)]
+    pub(crate) fetch_rate: u64,
+    /// Whether it has checked which blobs it should have since the members of the cluster last changed.
+    #[serde(default)]
+    pub(crate) compared: bool,
+}
+
+impl Blobs {
+    /// Whether nothing on a drained node is needed any more.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.compared && self.held == 0 && self.surplus == 0
+    }
+}
+
+/// All members, sorted by name.
+pub(crate) fn members(consensus: &Consensus) -> Vec<NodeStatus> {
+    let (raft, members) = (consensus.status(), consensus.members());
+    // An unreachable leader remains known until the next election, but should not be reported.
+    let leader = raft.leader.filter(|leader| consensus.reachable(*leader) && consensus.quorum_reachable());
+    let mut nodes: Vec<_> =
+        members.iter().map(|member| node_status(consensus, member, leader, raft.commit_index)).collect();
+    nodes.sort_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
+    nodes
+}
+
+/// How many more voters may fail without losing the majority; `None` without a majority or a leader.
+pub(crate) fn voters_to_spare(nodes: &[NodeStatus]) -> Option<usize> {
+    let voters = nodes.iter().filter(|node| node.role != Role::Learner);
+    let majority = voters.clone().count() / 2 + 1;
+    let has_leader = nodes.iter().any(|node| node.role == Role::Leader);
+    voters.filter(|node| node.reachable).count().checked_sub(majority).filter(|_| has_leader)
+}
+
+fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_index: u64) -> NodeStatus {
+    let pong = consensus.pong_of(member.id);
+    let role = match member.voter {
+        true if leader == Some(member.id) => Role::Leader,
+        true => Role::Follower,
+        false => Role::Learner,
+    };
+    NodeStatus {
+        id: node_id_text(member.id),
+        name: member.record.name.clone(),
+        url: member.record.url.clone(),
+        role,
+        waits_for: consensus.waits_for(member),
+        reachable: pong.is_some(),
+        outdated_disk: consensus.has_lost_log(member.id),
+        version: pong.as_ref().map(|pong| pong.version.clone()),
+        applied_index: pong.as_ref().map(|pong| pong.applied_index),
+        lag: pong.as_ref().map(|pong| commit_index.saturating_sub(pong.applied_index)),
+        blobs: pong.as_ref().map(|pong| Blobs {
+            held: pong.blobs.held,
+            held_bytes: pong.blobs.held_bytes,
+            missing: pong.blobs.missing,
+            missing_bytes: pong.blobs.missing_bytes,
+            nowhere: pong.blobs.nowhere,
+            nowhere_bytes: pong.blobs.nowhere_bytes,
+            surplus: pong.blobs.surplus,
+            fetch_rate: pong.blobs.repair_rate,
+            compared: pong.blobs.layout_revision >= consensus.layout_revision(),
+        }),
+        zone: member.seat.zone.clone(),
+        draining: member.seat.draining,
+        clock_off_ms: consensus.clock_off_ms(member.id),
+        secret: pong.map(|pong| format!("{:08x}", pong.secret)),
+    }
+}

@@ -1,0 +1,90 @@
+//! Problems that only the node knows which has them.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+
+use super::{EXPIRES_SOON, tasks};
+use crate::audit::AuditLog;
+use crate::http::certificate::PortCertificate;
+use crate::node::Node;
+use crate::problems::{Problem, ProblemKind};
+use crate::timestamp::{expiry, now};
+
+/// A disk is nearly full below this multiple of `min_free`. The alert uses the same number.
+const NEARLY_FULL: u64 = 4;
+
+/// The problems of this node. Blocks.
+pub(super) fn of_node(node: &Node) -> Vec<Problem> {
+    let mut found: Vec<_> =
+        [disk(node), audit(node), damage(node), certificate_name(node)].into_iter().flatten().collect();
+    for (setting, certificate) in
+        [("tls.cert", &node.certificates.clients), ("admission.tls_cert", &node.certificates.webhooks)]
+    {
+        found.extend(certificate.as_ref().and_then(|certificate| certificate_expiry(setting, certificate)));
+    }
+    found.extend(node.guard.access().refusals().problems());
+    found.extend(tasks::failing(node));
+    found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()
+}
+
+fn disk(node: &Node) -> Option<Problem> {
+    // If the disk does not say, the task that holds its reserve fails.
+    let (free, min_free) = (ByteSize(node.blobs.disk().free_bytes().ok()?), node.config.min_free);
+    let remedy = "Enlarge the disk, or delete images: `flotilla repository list --sort size` shows the largest";
+    if free < min_free {
+        let message = format!(
+            "pushes are refused, because the disk is nearly full: {free} are free, and `min_free` is {min_free}"
+        );
+        return Some(Problem::new(ProblemKind::DiskFull, &node.config.name, message, remedy).degrading());
+    }
+    let message = format!("only {free} of disk space are free; below {min_free}, pushes will be refused");
+    (free.0 / NEARLY_FULL < min_free.0)
+        .then(|| Problem::new(ProblemKind::DiskNearlyFull, &node.config.name, message, remedy))
+}
+
+fn audit(node: &Node) -> Option<Problem> {
+    node.audit.as_ref().is_some_and(AuditLog::is_broken).then(|| {
+        let message = "pushes are refused, because the audit log cannot be written";
+        let remedy = format!("Check the disk and the permissions of {}", node.config.data_dir.join("audit").display());
+        Problem::new(ProblemKind::AuditFailing, &node.config.name, message, remedy).degrading()
+    })
+}
+
+fn damage(node: &Node) -> Option<Problem> {
+    let message = match node.upkeep.scrub_status().damaged {
+        0 => return None,
+        1 => "1 damaged blob file was set aside, to be replaced from another node".to_owned(),
+        more => format!("{more} damaged blob files were set aside, to be replaced from other nodes"),
+    };
+    let remedy = "Check the disk, then verify all files with `flotilla scrub run`";
+    Some(Problem::new(ProblemKind::DamageFound, &node.config.name, message, remedy))
+}
+
+fn certificate_expiry(setting: &str, certificate: &PortCertificate) -> Option<Problem> {
+    let ends = Duration::from_secs(certificate.ends_at());
+    (!ends.is_zero() && ends < now() + EXPIRES_SOON).then(|| {
+        let message = format!("the certificate in `{setting}` {}", expiry(ends));
+        Problem::new(ProblemKind::CertificateExpiring, setting, message, "Replace its files. The node needs no restart")
+    })
+}
+
+fn certificate_name(node: &Node) -> Option<Problem> {
+    let (config, certificate) = (&node.config, node.certificates.clients.as_ref()?);
+    let (mut names, remedy) = match config.tls.files() {
+        // Clients use the name of a Service or a proxy, which the node does not know.
+        Some(_) if config.kubernetes_release.is_some() || !config.trusted_proxies.is_empty() => return None,
+        Some(_) => (
+            vec![reqwest::Url::parse(&config.advertise_url).ok()?.host_str()?.to_owned()],
+            "Get a certificate for this name, or set `advertise_url` to the URL that clients use",
+        ),
+        // A host name without a domain is among the defaults, and nobody has asked for it.
+        None => (
+            config.tls.names.iter().filter(|name| name.contains('.')).cloned().collect(),
+            "The cluster's authority may not issue it. Correct `tls.names`, or replace the authority (docs/peers.md)",
+        ),
+    };
+    names.retain(|name| !certificate.is_valid_for(&name.replace('*', "any")));
+    let message = format!("the certificate is not valid for {}", names.join(", "));
+    (!names.is_empty()).then(|| Problem::new(ProblemKind::CertificateName, &config.name, message, remedy))
+}

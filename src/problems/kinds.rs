@@ -1,0 +1,97 @@
+//! The kinds of problems. Their names are permanent: scripts, metrics and alerts use them.
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal,)+) => {
+        /// What is wrong. Each kind has a row in docs/troubleshooting.md and an alert in the Helm chart.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum ProblemKind {
+            $($(#[$doc])* $kind,)+
+        }
+
+        impl ProblemKind {
+            pub(crate) const ALL: &[Self] = &[$(Self::$kind,)+];
+
+            /// The name that users see.
+            pub(crate) fn name(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $name,)+
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    /// Fewer than a majority of the voters can reach each other, or they have no leader.
+    NoQuorum = "no_quorum",
+    /// A node does not answer.
+    NodeAway = "node_away",
+    /// A node came back with an empty disk, or with an older copy of it.
+    DiskLost = "disk_lost",
+    /// A voter is more than 1,000 log entries behind.
+    NodeBehind = "node_behind",
+    /// A node lacks blobs that it should have.
+    CopiesMissing = "copies_missing",
+    /// A node is comparing its blobs after its start or a change of the members.
+    CopiesUnchecked = "copies_unchecked",
+    /// A node has less than `min_free` left, and refuses pushes.
+    DiskFull = "disk_full",
+    /// A node cannot write its audit log, and refuses pushes.
+    AuditFailing = "audit_failing",
+    /// A node has less than four times `min_free` left.
+    DiskNearlyFull = "disk_nearly_full",
+    /// A node has found damaged blob files since its last scrub began.
+    DamageFound = "damage_found",
+    /// An upstream does not answer, or refuses this registry.
+    UpstreamFailing = "upstream_failing",
+    /// An upstream limits the requests of this registry.
+    UpstreamLimiting = "upstream_limiting",
+    /// In the last ten minutes, logins failed for a reason that an operator can fix.
+    LoginsRefused = "logins_refused",
+    /// The last token of a robot has expired, or expires within a week.
+    RobotExpiring = "robot_expiring",
+    /// A certificate has expired, or expires within a week.
+    CertificateExpiring = "certificate_expiring",
+    /// The certificate of a node is not valid for a name that it was configured with.
+    CertificateName = "certificate_name",
+    /// More than 90 % of a quota is used.
+    QuotaNearlyFull = "quota_nearly_full",
+    /// A stored document has a part without effect, or cannot be read.
+    DocumentIneffective = "document_ineffective",
+    /// A value in a node's configuration does not do what it seems to.
+    SettingIneffective = "setting_ineffective",
+    /// A node cannot decide on pods, so `failurePolicy` does.
+    PodsUnchecked = "pods_unchecked",
+    /// The clocks of two nodes differ by 5 s or more.
+    ClockDiffers = "clock_differs",
+    /// The nodes do not all have the same secret file.
+    SecretsDiffer = "secrets_differ",
+    /// A background task keeps failing.
+    TaskFailing = "task_failing",
+    /// An upgrade is not complete, so nodes can still go back.
+    UpgradeWaiting = "upgrade_waiting",
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_a_row_for_each_problem_and_names_an_alert_that_covers_it() {
+        let (_, section) = include_str!("../../docs/troubleshooting.md").split_once("\n## Problems\n").unwrap();
+        let rows = section.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| `"));
+        let rows: Vec<Vec<_>> =
+            rows.map(|row| row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect()).collect();
+        let names: Vec<_> = ProblemKind::ALL.iter().map(|kind| kind.name()).collect();
+        assert_eq!(rows.iter().map(|row| row[1]).collect::<Vec<_>>(), names);
+
+        let mut covered = Vec::new();
+        for alert in include_str!("../../deploy/chart/templates/alerts.yaml").split("- alert: ") {
+            let lists = ["name=~\"", "problem: \""].iter().flat_map(|before| alert.split(before).skip(1));
+            let problems = lists.flat_map(|rest| rest.split('"').next().unwrap().split('|'));
+            covered.extend(problems.map(|problem| (problem, alert.lines().next().unwrap())));
+        }
+        covered.sort_by_key(|(problem, _)| names.iter().position(|name| name == problem));
+        assert_eq!(rows.iter().map(|row| (row[1], row[4])).collect::<Vec<_>>(), covered);
+    }
+}

@@ -1,0 +1,245 @@
+//! Each problem is caused on real processes, found in all views, fixed, and then gone from all of them.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, Result, ensure};
+use chaos_tests::client::{Client, Way, trusting_http};
+use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::fixture::on_own_cluster;
+use chaos_tests::image::{Image, random_bytes, sha256};
+use chaos_tests::wait::until_ok;
+use reqwest::Method;
+
+use crate::fixture::{RUNTIME, SOON, add, each, flotilla, want};
+
+/// Where an operator sees problems, all through the first node.
+pub(crate) struct Views {
+    client: Client,
+    arguments: Vec<String>,
+}
+
+impl Views {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        let secret = cluster.secret_file().display().to_string();
+        let arguments = ["--url", &cluster.node(0).url, "--secret-file", &secret].map(str::to_owned).into();
+        Self { client: cluster.client_of(cluster.node(0)), arguments }
+    }
+
+    async fn run(&self, command: &[&str]) -> Result<(bool, String)> {
+        flotilla(&command.iter().copied().chain(self.arguments.iter().map(String::as_str)).collect::<Vec<_>>()).await
+    }
+
+    /// Waits until all views show the problem, with these words. The log must not repeat it.
+    pub(crate) async fn show(&self, cluster: &Cluster, name: &str, words: &str) -> Result<()> {
+        let said = self.agree(cluster, name, true).await?;
+        ensure!(said.contains(words), "{name}: {said}");
+        Ok(())
+    }
+
+    /// Waits until no view shows the problem.
+    pub(crate) async fn lose(&self, cluster: &Cluster, name: &str) -> Result<()> {
+        self.agree(cluster, name, false).await.map(drop)
+    }
+
+    async fn agree(&self, cluster: &Cluster, name: &str, is_there: bool) -> Result<String> {
+        until_ok(SOON, &format!("{name} is shown: {is_there}"), async || {
+            let metrics = self.client.get("/metrics").await?.text();
+            let count =
+                metrics.lines().find_map(|line| line.strip_prefix(&format!("flotilla_problems{{name=\"{name}\"}} ")));
+            let count: usize = count.context("no metric")?.parse()?;
+            ensure!((count > 0) == is_there, "the metric is {count}");
+            let log = cluster.node(0).log();
+            let log = log.rsplit("data_dir").next().unwrap_or_default().replace("\":\"", "=\"");
+            let [begun, ended] =
+                ["problem", "resolved"].map(|field| log.matches(&format!("{field}=\"{name}\"")).count());
+            ensure!(
+                begun == ended + count,
+                "since the last start, it began {begun} and ended {ended} times in the log"
+            );
+            let page = self.client.get("/ui/cluster").await?.expect(&[200])?.text();
+            ensure!(page.contains(name) == is_there, "{page}");
+            let (is_healthy, said) = self.run(&["status"]).await?;
+            ensure!(said.contains(name) == is_there && is_healthy != said.contains("\nProblem "), "{said}");
+            Ok(said)
+        })
+        .await
+    }
+}
+
+fn on(options: Options, test: impl AsyncFnOnce(&mut Cluster, Views) -> Result<()>) -> Result<()> {
+    RUNTIME.block_on(on_own_cluster(options, async |cluster| {
+        let views = Views::of(cluster);
+        test(cluster, views).await
+    }))
+}
+
+fn one_node() -> Options {
+    Options { nodes: 1, ..Options::default() }
+}
+
+fn restart(cluster: &mut Cluster, arguments: &[(&str, &str)]) -> Result<()> {
+    let node = cluster.node_mut(0);
+    node.kill();
+    arguments.iter().for_each(|(flag, value)| node.set_argument(flag, value));
+    node.restart()
+}
+
+#[test]
+fn a_full_disk_degrades_the_cluster_whichever_node_is_asked() -> Result<()> {
+    on(Options::default(), async |cluster, views| {
+        let free = cluster.metric(cluster.node(0), "flotilla_disk_free_bytes").await? as u64;
+        restart(cluster, &[("--min-free", "1PiB")])?;
+        views.show(cluster, "disk_full", "Problem disk_full").await?;
+        let (is_healthy, said) = flotilla(&["status", "--wait", "3s", "--url", &cluster.node(1).url]).await?;
+        ensure!(!is_healthy && said.contains("Degraded: pushes to n1 are refused"), "{said}");
+        restart(cluster, &[("--min-free", &format!("{}B", free / 2))])?;
+        let (is_healthy, said) = views.run(&["status", "--wait", "1m"]).await?;
+        ensure!(is_healthy, "{said}");
+        views.lose(cluster, "disk_full").await?;
+        views.show(cluster, "disk_nearly_full", "Warning disk_nearly_full").await?;
+        restart(cluster, &[("--min-free", "16MiB")])?;
+        views.lose(cluster, "disk_nearly_full").await
+    })
+}
+
+#[test]
+fn nodes_that_are_away_or_lost_their_disk() -> Result<()> {
+    on(Options::default(), async |cluster, views| {
+        cluster.nodes()[1..].iter().for_each(|node| node.kill());
+        views.show(cluster, "no_quorum", "flotilla cluster recover").await?;
+        views.show(cluster, "node_away", "n3 is unreachable").await?;
+        cluster.node(2).wipe()?;
+        cluster.nodes()[1..].iter().try_for_each(|node| node.restart())?;
+        views.lose(cluster, "no_quorum").await?;
+        views.show(cluster, "disk_lost", "flotilla node replace n3").await?;
+        views.lose(cluster, "node_away").await?;
+        let (is_done, said) = views.run(&["node", "replace", "n3"]).await?;
+        ensure!(is_done, "{said}");
+        views.lose(cluster, "disk_lost").await
+    })
+}
+
+#[test]
+fn damage_missing_copies_a_quota_and_a_task_that_fails() -> Result<()> {
+    on(one_node(), async |cluster, views| {
+        let layer = random_bytes(&mut rand::rng(), 1_000_000);
+        let (client, image) = (&views.client, Image::of("{}".into(), vec![layer.clone()]));
+        client.apply("kind: retention\nquotas: [{repositories: 'team/**', limit: 1MiB}]").await?;
+        client.push("team/app", "v1", &image, Way::Put).await?;
+        views.show(cluster, "quota_nearly_full", "of its quota of 1.0 MiB").await?;
+        client.apply("kind: retention\nquotas: [{repositories: 'team/**', limit: 1GiB}]").await?;
+        views.lose(cluster, "quota_nearly_full").await?;
+
+        let file = cluster.node(0).blob_file(&sha256(&layer));
+        fs::remove_file(&file)?;
+        fs::write(&file, vec![0; 1_000_000])?;
+        client.post("/api/v1/scrub").await?.expect(&[200])?;
+        let secret = fs::read(cluster.secret_file())?;
+        let views = Views { arguments: views.arguments[..2].into(), client: client.clone() };
+        fs::write(cluster.secret_file(), "nothing")?;
+        views.show(cluster, "damage_found", "Warning damage_found").await?;
+        views.show(cluster, "copies_missing", "Problem copies_missing").await?;
+        views.show(cluster, "task_failing", "keeps the previous secret").await?;
+
+        fs::write(cluster.secret_file(), secret)?;
+        client.push_blob("team/app", &layer, Way::Put).await?;
+        client.post("/api/v1/scrub").await?.expect(&[200])?;
+        for name in ["damage_found", "copies_missing", "task_failing"] {
+            views.lose(cluster, name).await?;
+        }
+        let (_, tasks) = views.run(&["status", "--tasks"]).await?;
+        ensure!(tasks.contains("garbage collection") && tasks.contains("keeps the previous secret"), "{tasks}");
+        Ok(())
+    })
+}
+
+#[test]
+fn expired_robots_logins_without_https_and_an_audit_log_that_fails() -> Result<()> {
+    let options = Options { nodes: 1, auth: true, ..Options::with_args(["--trusted-proxies", "127.0.0.1/32"]) };
+    on(options, async |cluster, mut views| {
+        views.client = views.client.logged_in("alice", &add(cluster, &["user", "add", "alice", "--admin"]).await?);
+        let robot = each(cluster)[0].logged_in("any", &add(cluster, &["robot", "add", "ci", "--expires", "1s"]).await?);
+        let refused =
+            until_ok(SOON, "the token expires", async || Ok(robot.get("/token").await?.expect(&[401])?)).await?;
+        ensure!(refused.text().contains("this token of robot:ci expired at"), "{}", refused.text());
+        for _ in 0..20 {
+            robot.get("/v2/").await?.expect(&[401])?;
+        }
+        views.show(cluster, "logins_refused", "21 logins were refused").await?;
+        views.show(cluster, "robot_expiring", "flotilla robot token ci").await?;
+        ensure!(!views.client.get("/metrics").await?.text().contains("robot:ci"), "everyone can read the robot's name");
+        let (may, said) = views.run(&["access", "can", "robot:ci", "pull"]).await?;
+        ensure!(!may && said.contains("expired"), "{said}");
+        let (_, said) = views.run(&["audit", "--who", "robot:ci"]).await?;
+        ensure!(said.contains("401"), "{said}");
+        add(cluster, &["robot", "token", "ci"]).await?;
+        views.lose(cluster, "logins_refused").await?;
+        views.lose(cluster, "robot_expiring").await?;
+
+        // Otherwise, the next line in the log would come in a minute.
+        restart(cluster, &[])?;
+        cluster.wait_ready(SOON).await?;
+        want(&views.client, Method::GET, "/v2/", &[("x-forwarded-for", "192.0.2.7")], "", &[403]).await?;
+        views.show(cluster, "logins_refused", "192.0.2.7 used plain HTTP").await?;
+
+        let folder = cluster.node(0).data_dir.join("audit");
+        let aside = cluster.folder().join("audit");
+        fs::rename(&folder, &aside)?;
+        fs::write(&folder, "")?;
+        fs::remove_dir_all(aside)?;
+        let pushes = async |status| {
+            let begin = async || Ok(views.client.post("/v2/app/blobs/uploads/").await?.expect(&[status])?);
+            until_ok(SOON, "the node notices its audit log", begin).await
+        };
+        pushes(503).await?;
+        views.show(cluster, "audit_failing", "Problem audit_failing").await?;
+        fs::remove_file(&folder)?;
+        fs::create_dir_all(&folder)?;
+        pushes(202).await?;
+        views.lose(cluster, "audit_failing").await
+    })
+}
+
+#[test]
+fn a_certificate_that_ends_soon_and_has_the_wrong_name() -> Result<()> {
+    on(one_node(), async |cluster, _| {
+        let [cert, key] = ["tls.crt", "tls.key"].map(|name| cluster.folder().join(name).display().to_string());
+        let pair = rcgen::KeyPair::generate()?;
+        fs::write(&key, pair.serialize_pem())?;
+        let issue = |name: &str, days: u64| {
+            let mut wanted = rcgen::CertificateParams::new([name, "127.0.0.1"].map(str::to_owned))?;
+            wanted.not_after = (SystemTime::now() + Duration::from_secs(days * 24 * 60 * 60)).into();
+            anyhow::Ok(fs::write(&cert, wanted.self_signed(&pair)?.pem())?)
+        };
+        issue("other.example", 2)?;
+        let tls = [("--tls-enabled", "true"), ("--tls-cert", &cert), ("--tls-key", &key)];
+        restart(cluster, &[&tls[..], &[("--advertise-url", "https://n1.example")]].concat())?;
+        let url = cluster.node(0).url.replace("http:", "https:");
+        let arguments = ["--url", &url, "--node-ca", &cert].map(str::to_owned).into();
+        let views = Views { client: Client::over(trusting_http(), vec![url]), arguments };
+        views.show(cluster, "certificate_expiring", "`tls.cert` expires at").await?;
+        views.show(cluster, "certificate_name", "not valid for n1.example").await?;
+        issue("n1.example", 90)?;
+        views.lose(cluster, "certificate_expiring").await?;
+        views.lose(cluster, "certificate_name").await
+    })
+}
+
+#[test]
+fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
+    on(Options { clocks: true, ..Options::default() }, async |cluster, views| {
+        let (file, common) = (cluster.folder().join("own.secret"), fs::read_to_string(cluster.secret_file())?);
+        let other = chaos_tests::cluster::new_secret(&binary()?)?;
+        let line = other.lines().find(|line| line.starts_with("flotilla-")).context("a secret line")?;
+        fs::write(&file, format!("{common}\n{line}\n"))?;
+        restart(cluster, &[("--secret-file", &file.display().to_string())])?;
+        cluster.node(2).set_clock(60)?;
+        views.show(cluster, "clock_differs", "Warning clock_differs").await?;
+        views.show(cluster, "secrets_differ", "Warning secrets_differ").await?;
+        fs::write(&file, common)?;
+        cluster.node(2).set_clock(0)?;
+        views.lose(cluster, "clock_differs").await?;
+        views.lose(cluster, "secrets_differ").await
+    })
+}
