@@ -1,14 +1,12 @@
 //! The state of the cluster, and upgrades to a new release.
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
-use flotilla_raft::{Consensus, Member, NodeId};
 use flotilla_storage::StorageError;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::repositories::{Sort, first_by};
-use super::status::{ClusterStatus, Leader};
+use super::status::ClusterStatus;
 use crate::cluster::recovery::is_recovery_requested;
-use crate::health::members::{Blobs, NodeStatus, Role};
 use crate::health::{self, Health};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;

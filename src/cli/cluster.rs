@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
-use super::api::{self, Node, Query};
+use super::api::{self, Node};
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
-use super::output::{complain, say, table};
+use super::output::say;
 use super::status::Status;
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::cluster::recovery::StartRequest;
-use crate::health::members::NodeStatus;
 use crate::kubernetes::Installation;
 
 /// How long a pod may take to start or end, and how often to check.

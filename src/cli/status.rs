@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::api::{self, Failure, Query};
 use super::input::duration;
-use super::output::{complain, say, table};
+use super::output::{complain, table};
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::health::members::NodeStatus;
 use crate::health::of_members::of_members;
