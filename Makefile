@@ -76,6 +76,7 @@ chaos: ## Run all fault tests on the release build. Takes about two hours
 	$(CHAOS) ci-pushes
 	$(CHAOS) upstreams
 	$(CHAOS) import
+	$(CHAOS) limited-import
 	$(CHAOS) watch
 	$(CHAOS) races
 	$(CHAOS) garbage

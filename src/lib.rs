@@ -28,6 +28,7 @@ mod ports;
 mod problems;
 #[cfg(any(fuzzing, test))]
 pub mod properties;
+mod remote;
 mod secret;
 mod timestamp;
 mod upkeep;

@@ -239,7 +239,7 @@ fn options(config: &Config, node_id: NodeId, [cluster_id, former_cluster]: [Opti
         voters_max: config.raft.max_voters,
         replicas: config.replicas,
         min_copies: config.min_copies,
-        // A StatefulSet never runs two pods with the same name.
+        // Pods of a StatefulSet with the same name share a volume, whose lock only one of them gets.
         replace_lost_nodes: config.kubernetes_release.is_some(),
         upgrades_by_itself: config.upgrade == Upgrade::Auto,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -289,6 +289,13 @@ async fn start(node: web::Data<Node>, task: Task) {
     tracing::info!(log_index = consensus.applied_index(), "ready");
     if config.auth != Auth::Off && consensus.registry().kind_revision("user").is_ok_and(|revision| revision == 0) {
         tracing::info!("nobody can log in yet: create the first administrator with `flotilla user add NAME --admin`");
+    }
+    // A node that began alone can check pods once the others are back.
+    while !readiness.has_caught_up() {
+        match consensus.read_barrier().await {
+            Ok(()) => readiness.caught_up(),
+            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+        }
     }
 }
 
@@ -374,7 +381,7 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
     }
     if is_graceful {
         consensus.hand_over().await;
-        finish_requests(&node.readiness, &node.uploads, limit).await;
+        tokio::join!(finish_requests(&node.readiness, &node.uploads, limit), node.admission.drain());
     }
     ports.clients.stop(false).await;
     if let Some(webhooks) = ports.webhooks {

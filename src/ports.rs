@@ -24,11 +24,12 @@ use crate::http::route::Route;
 use crate::node::Node;
 use crate::{api, pages, peer_api, upstream};
 
-/// How long an idle connection is kept. Longer than clients keep theirs, so that they close first.
-const KEEP_ALIVE: Duration = Duration::from_secs(90);
+/// How long an idle connection is kept. Longer than clients keep theirs, so that they close first: Go keeps them
+/// for 90 seconds, and Google's load balancers for 600.
+const KEEP_ALIVE: Duration = Duration::from_secs(620);
 
 /// How many connections may wait to be accepted.
-const BACKLOG: u32 = 4096;
+const BACKLOG: i32 = 4096;
 
 /// The most client connections at a time.
 const CONNECTIONS_MAX: usize = 50_000;
@@ -67,7 +68,7 @@ impl Ports {
 pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<TcpListener> {
     let (began, mut is_logged) = (Instant::now(), false);
     loop {
-        match TcpListener::bind(address) {
+        match listen(address) {
             Err(error) if error.kind() == ErrorKind::AddrInUse && began.elapsed() < IN_USE_MAX => {
                 if !std::mem::replace(&mut is_logged, true) {
                     tracing::warn!(%address, "the address is in use; trying again for {IN_USE_MAX:?}");
@@ -77,6 +78,13 @@ pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<Tc
             bound => return bound.with_context(|| format!("cannot listen on {address} (option `{option}`)")),
         }
     }
+}
+
+fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    // The standard library asks for 128, and actix-web leaves a listener as it gets it.
+    socket2::SockRef::from(&listener).listen(BACKLOG)?;
+    Ok(listener)
 }
 
 /// Raises the limit of open files and connections to the hard limit. Many systems start processes with 1024.
@@ -119,7 +127,6 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
     };
     let server = HttpServer::new(app)
         .workers(workers())
-        .backlog(BACKLOG)
         .keep_alive(KEEP_ALIVE)
         .client_request_timeout(pause)
         .max_connections(connections_max() / workers())
@@ -154,7 +161,6 @@ fn serve_webhooks(
     };
     let server = HttpServer::new(app)
         .workers(workers())
-        .backlog(BACKLOG)
         .keep_alive(KEEP_ALIVE)
         .tcp_nodelay(true)
         .disable_signals()

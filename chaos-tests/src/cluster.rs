@@ -28,7 +28,7 @@ const SECRET: &str = "cluster.secret";
 const FIRST_GROUP: u32 = 70_000;
 
 /// The library that changes the time of a process, as Debian installs it.
-fn fake_time() -> PathBuf {
+pub fn fake_time() -> PathBuf {
     format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", env::consts::ARCH).into()
 }
 

@@ -148,6 +148,13 @@ enum Scenario {
         #[arg(long, value_name = "DIR")]
         screenshots: Option<PathBuf>,
     },
+    /// Imports multi-platform images from a registry that limits pulls, in several runs.
+    LimitedImport {
+        #[arg(long, default_value_t = 300)]
+        tags: usize,
+        #[arg(long, default_value_t = 100)]
+        pulls: usize,
+    },
     /// Imports images from docker-registry while clients use it. The import and the leader are killed halfway.
     Import {
         #[arg(long, default_value_t = 1000)]
@@ -233,6 +240,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::CiPushes { pushes } => scenarios::ci_pushes(pushes, seed).await,
         Scenario::Pages { screenshots } => scenarios::pages(screenshots.as_deref()).await,
         Scenario::Upstreams { clients, mib, quota_mib } => scenarios::upstreams(clients, mib, quota_mib, seed).await,
+        Scenario::LimitedImport { tags, pulls } => scenarios::limited_import(tags, pulls).await,
         Scenario::Import { images } => scenarios::import(images, seed).await,
         Scenario::Clients { count } => scenarios::clients(count, seed).await,
     }?;

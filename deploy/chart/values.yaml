@@ -114,7 +114,7 @@ backup:
 # Webhooks that decide which images may run in this cluster. See docs/admission.md
 admission:
   enabled: false
-  # What happens to new pods while no node answers: they are not checked (Ignore) or denied (Fail). Change this to Fail
+  # What happens to new pods while no node can decide: they are not checked (Ignore) or denied (Fail). Change this to Fail
   # once the registry runs. Before that, Fail could keep its own volumes from being created
   failurePolicy: Ignore
   # Namespaces to exclude, besides kube-system and the registry's own. Name everything that the registry needs to start,

@@ -185,6 +185,7 @@ spec:
     - name: http
       port: 5000
       targetPort: http
+      appProtocol: https
 ---
 # Source: flotilla/templates/services.yaml
 # For the nodes: gives each pod a stable name, such as flotilla-0.flotilla-peers.
@@ -206,6 +207,7 @@ spec:
     - name: http
       port: 5000
       targetPort: http
+      appProtocol: https
     - name: peer
       port: 7000
       targetPort: peer

@@ -176,6 +176,9 @@ pub enum Command {
         /// The manifest's digest.
         digest: Digest,
     },
+    /// Removes those of the given blobs that no manifest names and no client has used for [`crate::rules::PUSH_MS`],
+    /// because a quota is reached. From level 5 on.
+    ReleaseBlobs(Vec<(RepositoryName, Digest)>),
 }
 
 /// When a manifest was last pulled.
@@ -264,6 +267,7 @@ impl Command {
             Self::RecordPulls(_) => "record-pulls",
             Self::FetchManifest(_) => "fetch-manifest",
             Self::EvictManifest { .. } => "evict-manifest",
+            Self::ReleaseBlobs(_) => "release-blobs",
         }
     }
 
@@ -287,6 +291,7 @@ impl Command {
             | Self::RaiseLevel { .. } => level::FIRST,
             Self::ChangeRetention { .. } | Self::DeleteRepository { .. } | Self::RecordPulls(_) => 2,
             Self::FetchManifest(_) | Self::EvictManifest { .. } => 4,
+            Self::ReleaseBlobs(_) => 5,
         }
     }
 
@@ -321,6 +326,7 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::DeleteRepository { .. }
             | Self::EvictManifest { .. } => 0,
+            Self::ReleaseBlobs(blobs) => blobs.len() * PULLED_BYTES,
         }
     }
 
@@ -349,6 +355,7 @@ impl Command {
             | Self::ChangeRetention { .. }
             | Self::DeleteRepository { .. }
             | Self::RecordPulls(_)
+            | Self::ReleaseBlobs(_)
             | Self::EvictManifest { .. } => None,
         }
     }

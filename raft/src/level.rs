@@ -28,7 +28,7 @@ impl Default for Levels {
 
 impl Levels {
     /// The levels that this release supports.
-    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: 4 };
+    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: 5 };
 
     /// # Errors
     /// `Incompatible` if a state of this level is not supported. The text says what to do.

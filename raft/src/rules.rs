@@ -14,6 +14,9 @@ const HISTORY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// How long something must be unused before it is garbage by default, in milliseconds: a day.
 const GARBAGE_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// How long a push may take where a quota is reached, in milliseconds: an hour. After that, its blobs make room for others.
+pub const PUSH_MS: u64 = 60 * 60 * 1000;
+
 /// The rules as they are sent and stored. Patterns are globs: `*` matches within one segment of a name, `**` matches
 /// any number of segments. In each list, the first rule that matches applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -296,10 +299,24 @@ impl Rules {
 
     /// The name of the first rule that makes a tag immutable.
     pub fn immutable(&self, repository: &RepositoryName, tag: &Tag) -> Option<&str> {
-        let matches = |(_, repositories, tags): &&(String, GlobMatcher, GlobMatcher)| {
-            repositories.is_match(repository.as_str()) && tags.is_match(tag.as_str())
-        };
-        self.immutable_tags.iter().find(matches).map(|(name, _, _)| name.as_str())
+        self.immutable_by(repository, tag).next().map(|(name, _)| name)
+    }
+
+    /// As [`Rules::immutable`], for moving a tag, from level 5 on. cosign adds a signature or an attestation by moving a tag,
+    /// so such tags may move, unless a rule is meant for them.
+    pub fn immovable(&self, repository: &RepositoryName, tag: &Tag) -> Option<&str> {
+        let parts = tag.as_str().strip_prefix("sha256-").and_then(|rest| rest.split_once('.'));
+        let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let is_signature = parts.is_some_and(|(hex, kind)| is_digest(hex) && matches!(kind, "sig" | "att"));
+        let is_meant = |pattern: &str| ["sha256", "sig", "att"].iter().any(|word| pattern.contains(word));
+        self.immutable_by(repository, tag).find(|(_, pattern)| !is_signature || is_meant(pattern)).map(|(name, _)| name)
+    }
+
+    /// The names of the rules that cover a tag, with their patterns for tags.
+    fn immutable_by<'a>(&'a self, repository: &RepositoryName, tag: &Tag) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let all = self.immutable_tags.iter();
+        all.filter(|(_, repositories, tags)| repositories.is_match(repository.as_str()) && tags.is_match(tag.as_str()))
+            .map(|(name, _, tags)| (name.as_str(), tags.glob().glob()))
     }
 
     /// How many nodes keep the blobs of a repository; `None` if no rule covers it.

@@ -192,6 +192,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                 time_ms: 5,
             }]),
         ),
+        ("release-blobs", Command::ReleaseBlobs(vec![("library/redis".parse().expect("a name"), digest("b"))])),
         (
             "evict-manifest",
             Command::EvictManifest { repository: "library/redis".parse().expect("a name"), digest: digest("m") },

@@ -43,6 +43,8 @@ pub(crate) struct Admission {
     /// When read barriers started to fail, and when the last one failed; `None` once one succeeds. A majority may still
     /// answer pings during this time.
     stale: Mutex<Option<(Instant, Instant)>>,
+    /// When the last review arrived.
+    called: Mutex<Option<Instant>>,
     pub(crate) metrics: metrics::Metrics,
 }
 
@@ -70,6 +72,7 @@ impl Admission {
             documents,
             fetcher,
             stale: Mutex::default(),
+            called: Mutex::default(),
             metrics: metrics::Metrics::default(),
         }
     }

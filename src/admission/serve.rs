@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::CONTENT_TYPE;
+use actix_web::http::header::RETRY_AFTER;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, web};
 use bytes::Bytes;
 use flotilla_storage::StorageError;
@@ -14,9 +14,9 @@ use super::Admission;
 use super::explain::{Explanation, explain};
 use super::fetch::fetch;
 use super::hooks::{Grounds, Reply, Webhook, WebhookAnswer, answer, undecided};
-use super::metrics::{DENIED, Denial};
+use super::metrics::{DENIED, Denial, FAILED};
 use super::review::{Head, Review};
-use super::state::{AsOf, Compiled};
+use super::state::{AsOf, Compiled, NoDocuments};
 use crate::config::WithoutQuorum;
 use crate::documents::images::ImageRules;
 use crate::documents::policy::Policy;
@@ -47,6 +47,14 @@ const ASKED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The maximum timeout that a client can request (Kubernetes allows 30 s).
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
+
+/// A stopping node closes this port after so long without a review, and at the latest after the second time.
+const QUIET_FOR: Duration = Duration::from_secs(1);
+const DRAINED_WITHIN: Duration = Duration::from_secs(5);
+
+/// Why a node cannot decide anything.
+const BEHIND: &str = "this node has not caught up with the cluster since it was started";
+const UNREADABLE: &str = "this node cannot read its state";
 
 /// The validating webhook.
 pub(crate) async fn validate(admission: Arc<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
@@ -79,6 +87,7 @@ async fn call(
     payload: web::Payload,
 ) -> HttpResponse {
     let began = Instant::now();
+    *admission.called.lock() = Some(began);
     let limit = deadline(query(request, "timeout").as_deref());
     let mut memory = admission.bodies.share();
     let body = timeout(limit, read_body(request, payload, BODY_MAX, limit, &mut memory)).await;
@@ -89,11 +98,9 @@ async fn call(
     };
     let left = limit.mul_f64(DECIDED_WITHIN).saturating_sub(began.elapsed());
     let decided = timeout(left, decide(admission, webhook, limit / 4, body.clone(), memory)).await;
-    let reply = match decided {
-        Ok(Ok(reply)) => reply,
-        Ok(Err(reason)) => without_decision(webhook, &body, &reason),
-        Err(_) => without_decision(webhook, &body, "there was no decision within the time limit; retry"),
-    };
+    let (reply, unavailable) = decided.unwrap_or_else(|_| {
+        (without_decision(webhook, &body, "there was no decision within the time limit; retry"), None)
+    });
     match reply {
         Reply::BadRequest(reason) => {
             tracing::warn!(target: "flotilla::admission", ?webhook, reason, "received an invalid review");
@@ -110,18 +117,19 @@ async fn call(
                 });
             }
             log(&answer, began.elapsed());
-            HttpResponse::Ok().insert_header((CONTENT_TYPE, "application/json")).json(answer.review())
+            respond(admission, &answer, unavailable)
         }
     }
 }
 
+/// Returns the reply, and the reason if this node cannot decide anything.
 async fn decide(
     admission: &Arc<Admission>,
     webhook: Webhook,
     patience: Duration,
     body: Bytes,
     memory: Share,
-) -> Result<Reply, String> {
+) -> (Reply, Option<String>) {
     let review = body.clone();
     let images = move |rules: &ImageRules| {
         let images = Review::parse(&review, rules).map(|review| review.images).unwrap_or_default();
@@ -130,21 +138,39 @@ async fn decide(
     fetch(admission, images, 2 * patience).await;
     let is_stale = admission.catch_up(patience).await;
     let (now_ms, admission) = (admission.consensus.now_ms(), admission.clone());
+    let review = body.clone();
     let decided = web::block(move || {
         // This continues after a timeout, and the body uses memory until it ends.
         let _memory = memory;
-        let Standing { facts, policies, refusal } = admission.standing(is_stale);
+        let Standing { facts, policies, refusal, is_unavailable } = admission.standing(is_stale);
         let grounds = Grounds { facts: &facts, policies: &policies, now_ms, is_stale, refusal };
-        answer(webhook, &grounds, &body)
-    });
-    match decided.await {
-        Ok(Ok(reply)) => Ok(reply),
-        Ok(Err(error)) => {
-            tracing::error!(%error, "cannot decide a review");
-            Err("this node cannot read its state".into())
+        match answer(webhook, &grounds, &review) {
+            Ok(reply) => (reply, grounds.refusal.filter(|_| is_unavailable)),
+            Err(error) => {
+                tracing::error!(%error, "cannot decide a review");
+                (without_decision(webhook, &review, UNREADABLE), Some(UNREADABLE.to_owned()))
+            }
         }
-        Err(_) => Err("this node is stopping".into()),
+    });
+    decided.await.unwrap_or_else(|_| (without_decision(webhook, &body, "this node is stopping"), None))
+}
+
+/// The HTTP response. `unavailable` is why this node cannot decide anything.
+fn respond(admission: &Admission, answer: &WebhookAnswer, unavailable: Option<String>) -> HttpResponse {
+    let (mut response, is_undecided) = (HttpResponse::Ok(), answer.counted.decision == FAILED);
+    // The API server keeps using a connection after its node has left the Service.
+    if is_undecided || admission.readiness.is_stopping() {
+        response.force_close();
     }
+    let Some(reason) = unavailable.filter(|_| is_undecided && !answer.response.allowed) else {
+        return response.json(answer.review());
+    };
+    // Then the API server asks again, perhaps another node. If none can decide, that would only hide the reason.
+    if admission.consensus.quorum_reachable() {
+        response.insert_header((RETRY_AFTER, "1"));
+    }
+    // `failurePolicy` only applies to a call that fails, not to a denial.
+    response.status(StatusCode::SERVICE_UNAVAILABLE).content_type("text/plain; charset=utf-8").body(reason)
 }
 
 /// Responds without a decision. This needs the uid from the body; without it, the request is not a review.
@@ -195,6 +221,8 @@ struct Standing {
     policies: Arc<Vec<Policy>>,
     /// Why no decision is possible, if that is the case.
     refusal: Option<String>,
+    /// Whether the cause is this node, and not an option or a document.
+    is_unavailable: bool,
 }
 
 impl Admission {
@@ -203,17 +231,36 @@ impl Admission {
         let (registry, revision) = (self.consensus.registry().clone(), self.consensus.applied_index());
         let (documents, unreadable) = match self.documents.at(&registry, revision) {
             Ok(documents) => (documents, None),
-            Err(error) => (Compiled::default(), Some(error.to_string())),
+            Err(error) => (Compiled::default(), Some(error)),
         };
         let Compiled { policies, rules, .. } = documents;
-        let refusal = self.refusal(is_stale).or(unreadable);
-        Standing { facts: AsOf { registry, rules, revision }, policies, refusal }
+        let (refusal, is_unavailable) = match (self.too_stale(is_stale), unreadable) {
+            (Some(reason), _) => (Some(reason), false),
+            _ if !self.readiness.has_caught_up() => (Some(BEHIND.to_owned()), true),
+            (None, Some(NoDocuments::Storage(error))) => (Some(format!("{UNREADABLE}: {error}")), true),
+            (None, unreadable) => (unreadable.map(|error| error.to_string()), false),
+        };
+        Standing { facts: AsOf { registry, rules, revision }, policies, refusal, is_unavailable }
     }
 
-    fn refusal(&self, is_stale: bool) -> Option<String> {
-        if !self.readiness.has_caught_up() {
-            return Some("this node has not caught up with the cluster since it was started".into());
+    /// Why this node answers reviews with 503, if it does. Blocks.
+    pub(crate) fn unavailable(&self) -> Option<String> {
+        let Standing { refusal, is_unavailable, .. } = self.standing(!self.consensus.quorum_reachable());
+        refusal.filter(|_| is_unavailable)
+    }
+
+    /// Waits until the API server no longer sends reviews to this stopping node. Each response closes its connection: the API
+    /// server would not repeat a review that it sends while the node closes one.
+    pub(crate) async fn drain(&self) {
+        let began = Instant::now();
+        let is_called = || self.called.lock().is_some_and(|called| called.elapsed() < QUIET_FOR);
+        while is_called() && began.elapsed() < DRAINED_WITHIN {
+            tokio::time::sleep(QUIET_FOR / 10).await;
         }
+    }
+
+    /// Why the options forbid decisions with this node's data, if they do.
+    fn too_stale(&self, is_stale: bool) -> Option<String> {
         if !is_stale {
             return None;
         }
@@ -249,7 +296,7 @@ impl Admission {
 
     /// Explains the decision on an image in a pod.
     pub(super) fn explained(&self, is_stale: bool, namespace: &str, image: &str) -> Result<Explanation, StorageError> {
-        let Standing { facts, policies, refusal } = self.standing(is_stale);
+        let Standing { facts, policies, refusal, .. } = self.standing(is_stale);
         let now_ms = self.consensus.now_ms();
         let grounds = Grounds { facts: &facts, policies: &policies, now_ms, is_stale, refusal };
         explain(&grounds, namespace, image)

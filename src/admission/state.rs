@@ -29,7 +29,7 @@ pub(crate) struct Compiled {
     pub(crate) rules: Arc<ImageRules>,
 }
 
-/// Why no decision is possible. Everything is denied in this case.
+/// Why no decision is possible.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoDocuments {
     #[error(transparent)]

@@ -43,6 +43,8 @@ struct IssuedToken {
     expires_in: u64,
     /// In RFC 3339 format.
     issued_at: String,
+    /// The scopes that were asked for. The access rules decide about each request.
+    scope: String,
 }
 
 /// The form of a login.
@@ -118,10 +120,12 @@ fn connection(request: &HttpRequest) -> Result<Connection, HttpError> {
 }
 
 fn issue<'a>(guard: &Guard, client: &Client, scopes: impl Iterator<Item = &'a str>) -> Result<HttpResponse, HttpError> {
-    let (token, issued_ms) = guard.access().issue(client, Scopes::parse(scopes)).map_err(refused)?;
+    let scopes: Vec<_> = scopes.collect();
+    let scope = scopes.join(" ");
+    let (token, issued_ms) = guard.access().issue(client, Scopes::parse(scopes.into_iter())).map_err(refused)?;
     let (issued_at, is_once) = (rfc3339(issued_ms), client.login == Login::IdToken);
     let expires_in = if is_once { EXPIRES_IN_ONCE } else { EXPIRES_IN };
-    Ok(HttpResponse::Ok().json(IssuedToken { access_token: token.clone(), token, expires_in, issued_at }))
+    Ok(HttpResponse::Ok().json(IssuedToken { access_token: token.clone(), token, expires_in, issued_at, scope }))
 }
 
 fn refused(refused: LoginError) -> HttpError {

@@ -13,6 +13,7 @@ mod copies;
 mod file;
 mod pieces;
 pub(crate) mod placement;
+mod quota;
 mod read;
 mod read_repair;
 mod replication;

@@ -155,7 +155,7 @@ impl TagCommand {
 
 impl List {
     async fn run(self) -> anyhow::Result<()> {
-        let mut next = Some(format!("/v2/{}/tags/list", self.repository));
+        let mut next = Some(format!("/v2/{}/tags/list?stored=true", self.repository));
         while let Some(path) = next {
             let (page, after): (TagPage, _) = self.node.get(&path).await?;
             page.tags.into_iter().for_each(say);

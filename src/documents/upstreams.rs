@@ -30,6 +30,8 @@ pub(crate) struct Upstream {
     repositories: String,
     /// Where it is, if not at `https://REGISTRY`.
     url: Option<String>,
+    /// Where its login server is, if that has a private address on another host.
+    login_url: Option<String>,
     /// A file on each node with the credentials, in the form of docker's `config.json`; or `env:` and the name of an
     /// environment variable that contains the same.
     pub(crate) credentials: Option<PathBuf>,
@@ -83,6 +85,9 @@ impl Upstream {
             check_time("min_age", self.min_age).map_err(|invalid| invalid.to_string())?;
         }
         self.check_ca(is_new).map_err(|reason| format!("ca: {reason}"))?;
+        if self.login_url.is_some() && self.login_url().is_none() {
+            return Err("login_url: expected a URL without a password, such as https://gitlab.example.com".into());
+        }
         match &self.url {
             Some(url) => registry_url(url).map(drop).map_err(|reason| format!("url: {reason}")),
             None => Ok(()),
@@ -96,6 +101,7 @@ impl Upstream {
             images: format!("{authority}/**"),
             repositories: "**".to_owned(),
             url: Some(url.origin().ascii_serialization()),
+            login_url: None,
             credentials,
             fresh_for: default_fresh_for(),
             ca: None,
@@ -105,6 +111,9 @@ impl Upstream {
 
     /// The lowest level of the state at which all nodes understand this entry.
     pub(super) fn level(&self) -> u32 {
+        if self.login_url.is_some() {
+            return 5;
+        }
         if self.ca.is_some() || !self.min_age.is_zero() { 4 } else { 3 }
     }
 
@@ -157,6 +166,12 @@ impl Upstream {
             None if self.registry() == DOCKER_HUB => DOCKER_HUB_URL.to_owned(),
             None => format!("https://{}", self.registry()),
         }
+    }
+
+    /// The URL of its login server, if the settings name one. Its path does not matter.
+    pub(crate) fn login_url(&self) -> Option<Url> {
+        let url = Url::parse(self.login_url.as_ref()?).ok();
+        url.filter(|url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@'))
     }
 
     /// The repository at the upstream that a repository here belongs to; `None` if it does not belong to this upstream.
@@ -351,6 +366,7 @@ mod tests {
             (r#"{"images": "docker.io", "repositories": "hub/**"}"#, "images: "),
             (r#"{"images": "quay.io/**", "repositories": "quay"}"#, "repositories: "),
             (r#"{"images": "quay.io/**", "repositories": "quay/**", "url": "quay.io"}"#, "url: "),
+            (r#"{"images": "quay.io/**", "repositories": "quay/**", "login_url": "gitlab"}"#, "login_url: "),
             (r#"{"images": "quay.io/**", "repositories": "quay/**", "fresh_for": "0s"}"#, "fresh_for: "),
             (r#"{"images": "quay.io/**", "repositories": "quay/**", "ca": "/etc/ca.crt"}"#, "ca: "),
             (

@@ -16,14 +16,17 @@ const NEARLY_FULL: u64 = 4;
 
 /// The problems of this node. Blocks.
 pub(super) fn of_node(node: &Node) -> Vec<Problem> {
-    let mut found: Vec<_> =
-        [disk(node), audit(node), damage(node), certificate_name(node)].into_iter().flatten().collect();
+    let mut found: Vec<_> = [disk(node), audit(node), damage(node), certificate_name(node), admission(node)]
+        .into_iter()
+        .flatten()
+        .collect();
     for (setting, certificate) in
         [("tls.cert", &node.certificates.clients), ("admission.tls_cert", &node.certificates.webhooks)]
     {
         found.extend(certificate.as_ref().and_then(|certificate| certificate_expiry(setting, certificate)));
     }
     found.extend(node.guard.access().refusals().problems());
+    found.extend(upstreams(node));
     found.extend(tasks::failing(node));
     found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()
 }
@@ -48,6 +51,30 @@ fn audit(node: &Node) -> Option<Problem> {
         let message = "pushes are refused, because the audit log cannot be written";
         let remedy = format!("Check the disk and the permissions of {}", node.config.data_dir.join("audit").display());
         Problem::new(ProblemKind::AuditFailing, &node.config.name, message, remedy).degrading()
+    })
+}
+
+fn admission(node: &Node) -> Option<Problem> {
+    node.config.admission.listen?;
+    let message = format!("pods are not checked, so `failurePolicy` decides: {}", node.admission.unavailable()?);
+    Some(Problem::new(
+        ProblemKind::PodsUnchecked,
+        &node.config.name,
+        message,
+        "Let the node catch up, or restore the quorum",
+    ))
+}
+
+fn upstreams(node: &Node) -> impl Iterator<Item = Problem> {
+    // A node that cannot read its state stops.
+    node.fetcher.outages().unwrap_or_default().into_iter().map(|(registry, error)| {
+        let (kind, remedy) = match error.is_limit() {
+            true => (ProblemKind::UpstreamLimiting, "Wait, or give the upstream `credentials` with a higher limit"),
+            false => {
+                (ProblemKind::UpstreamFailing, "Check that registry, and `url`, `ca` and `credentials` of the upstream")
+            }
+        };
+        Problem::new(kind, &registry, error.to_string(), remedy)
     })
 }
 

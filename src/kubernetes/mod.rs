@@ -135,6 +135,8 @@ async fn client(file: Option<&Path>) -> anyhow::Result<Option<Client>> {
     };
     config.connect_timeout = Some(ANSWER_LIMIT);
     config.read_timeout = Some(ANSWER_LIMIT);
+    // Otherwise, the time for which a connection was idle counts towards the next response.
+    config.reset_reader_on_write = true;
     let client = Client::try_from(config).map_err(pem::without_content);
     client.context("cannot connect to the API server of Kubernetes").map(Some)
 }

@@ -3,6 +3,7 @@
 use actix_web::http::Method;
 use actix_web::http::header::LOCATION;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
+use flotilla_raft::rules::PUSH_MS;
 use flotilla_raft::{Command, LinkRecord, ReadError, Refusal, RepositoryName, actor};
 use flotilla_storage::Digest;
 use tokio::sync::Semaphore;
@@ -106,6 +107,9 @@ pub(crate) async fn mount(
             Err(error @ ReadError::Stopped) => return Err(error.into()),
         }
     }
+    let registry = oci.consensus.registry();
+    let size = registry.file_blob(&digest)?.or(registry.body(&digest)?.map(|body| body.len() as u64));
+    oci.blobs.make_room(repository, &digest, size.unwrap_or_default()).await?;
     let answer = oci
         .consensus
         .propose(Uuid::new_v4(), Command::MountBlob { repository: repository.clone(), from, digest })
@@ -126,7 +130,9 @@ fn touch(
     link: &LinkRecord,
 ) -> Option<impl Future<Output = ()> + Send + 'static> {
     let unused_ms = oci.consensus.now_ms().saturating_sub(link.unused_since_ms);
-    if link.uses > 0 || unused_ms < oci.consensus.rules().garbage_grace_ms() / 2 {
+    let rules = oci.consensus.rules();
+    let kept_ms = rules.quotas(repository).next().map_or(u64::MAX, |_| PUSH_MS).min(rules.garbage_grace_ms());
+    if link.uses > 0 || unused_ms < kept_ms / 2 {
         return None;
     }
     let (consensus, repository, digest) = (oci.consensus.clone(), repository.clone(), *digest);

@@ -1,5 +1,7 @@
 //! Parses references, and encodes query parameters.
 
+use std::fmt;
+
 use flotilla_raft::Tag;
 use flotilla_storage::Digest;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -31,8 +33,17 @@ impl Reference {
     }
 }
 
+impl fmt::Display for Reference {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tag(tag) => tag.fmt(out),
+            Self::Digest(digest) => digest.fmt(out),
+        }
+    }
+}
+
 /// Encodes text as the value of a query parameter.
-pub(crate) fn encoded(text: &str) -> impl std::fmt::Display {
+pub(crate) fn encoded(text: &str) -> impl fmt::Display {
     utf8_percent_encode(text, ENCODED)
 }
 

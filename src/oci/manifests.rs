@@ -141,6 +141,7 @@ pub(crate) async fn put(
 
     let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
     let subject = put.subject;
+    oci.blobs.make_room(&repository, &digest, put.size).await?;
     let stored = propose(oci, put, &bytes, Command::PutManifest).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
     oci.hot.put(digest, bytes);

@@ -10,7 +10,7 @@ pub(crate) mod past;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;
 mod referrers;
-mod tags;
+pub(crate) mod tags;
 pub(crate) mod uploads;
 
 use std::sync::Arc;

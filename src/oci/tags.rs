@@ -55,8 +55,23 @@ pub(crate) async fn list_tags(
         let is_known = !tags.is_empty() || registry.repository_exists(&name)?;
         Ok(is_known.then(|| tags.into_iter().map(String::from).collect()))
     };
+    list_tags_by(oci, request, repository, look).await
+}
+
+/// Whether a client asks for the tags that are stored here, and not for those of an upstream.
+pub(crate) fn wants_stored(request: &HttpRequest) -> bool {
+    query(request, "stored").is_some_and(|value| value == "true")
+}
+
+/// Responds with the tags that `look` finds after a name and up to a limit; with 404 if it returns `None`.
+pub(crate) async fn list_tags_by(
+    oci: &Oci,
+    request: &HttpRequest,
+    repository: &RepositoryName,
+    look: impl Fn(&Registry, Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
+) -> Result<HttpResponse, HttpError> {
     let unknown = || HttpError::not_found(Code::NameUnknown, format!("repository {repository} does not exist"));
-    let path = format!("/v2/{repository}/tags/list");
+    let path = format!("/v2/{repository}/tags/list{}", if wants_stored(request) { "?stored=true" } else { "" });
     Page::of(request)?.answer(oci, &path, look, unknown, |tags| json!({ "name": repository, "tags": tags })).await
 }
 
@@ -123,7 +138,8 @@ fn count(text: &str) -> Option<usize> {
 /// The `Link` to the page after `last` (RFC 5988). It is only a path, so that the client stays on the host that it
 /// used.
 fn next(path: &str, limit: usize, last: &str) -> HeaderValue {
-    checked(format_args!("<{path}?n={limit}&last={}>; rel=\"next\"", encoded(last)))
+    let separator = if path.contains('?') { '&' } else { '?' };
+    checked(format_args!("<{path}{separator}n={limit}&last={}>; rel=\"next\"", encoded(last)))
 }
 
 #[cfg(test)]

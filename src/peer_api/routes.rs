@@ -5,6 +5,7 @@
 
 use actix_web::web::{Data, Json, Path, ServiceConfig, delete, get, head, post, put, route};
 use actix_web::{HttpRequest, HttpResponse, Responder};
+use flotilla_storage::Digest;
 use uuid::Uuid;
 
 use super::{blobs, raft};
@@ -19,6 +20,9 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
     let upload = |node: Data<Node>, head, path, body| oci::uploads::forwarded(node.uploads.clone(), head, path, body);
     let upstream_manifest = |node: Data<Node>, path, query| upstream::manifest(node.fetcher.clone(), path, query);
     let upstream_blob = |node: Data<Node>, path, query| upstream::blob(node.fetcher.clone(), path, query);
+    let upstream_tags = |node: Data<Node>, query| upstream::list(node.fetcher.clone(), None, query);
+    let upstream_referrers =
+        |node: Data<Node>, subject: Path<Digest>, query| upstream::list(node.fetcher.clone(), Some(*subject), query);
     routes
         // Votes, the log, pings, proposals and members: `flotilla_raft::network::Call` has the names.
         .route("/peer/v1/raft/{call}", post().to(raft::call))
@@ -37,6 +41,8 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         // Images of other registries, which one node fetches for all.
         .route("/peer/v1/upstream/manifests/{reference}", get().to(upstream_manifest))
         .route("/peer/v1/upstream/blobs/{digest}", get().to(upstream_blob))
+        .route("/peer/v1/upstream/tags", get().to(upstream_tags))
+        .route("/peer/v1/upstream/referrers/{digest}", get().to(upstream_referrers))
         // This node's part of what an operator asks of the whole cluster.
         .route("/peer/v1/scrub", get().to(scrub))
         .route("/peer/v1/scrub", post().to(start_scrub))

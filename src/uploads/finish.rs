@@ -58,6 +58,7 @@ impl Turn {
                 }
                 let body = Body::Inline(Bytes::copy_from_slice(held.bytes()));
                 let size = held.bytes().len() as u64;
+                blobs.make_room(self.session.repository(), &digest, size).await?;
                 return finished(self.link(digest, size, body).await?);
             }
             SessionContent::Sealed { digest: sealed, .. } if *sealed != digest => {
@@ -67,6 +68,7 @@ impl Turn {
             SessionContent::File(file) => {
                 let (consensus, repository) = (blobs.consensus(), self.session.repository());
                 let size = file.writer.len();
+                blobs.make_room(repository, &digest, size).await?;
                 // Apply decides this again. Here, it saves copying the bytes.
                 if let Some(refusal) = consensus.registry().over_quota(&consensus.rules(), repository, &digest, size)? {
                     return Err(UploadError::Refused(refusal));

@@ -1,20 +1,20 @@
 //! How long an upstream has had an image. New ones can be held back, because malicious images are usually found within
 //! days (`min_age`).
 
+use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::HttpDate;
 use flotilla_storage::Digest;
-use reqwest::header::LAST_MODIFIED;
-use reqwest::{Method, Response};
 use serde::Deserialize;
 
-use super::client::read;
-use super::{Cached, Fetcher, UpstreamError};
+use super::attestations::attestations_in;
+use super::{Cached, Fetcher};
+use crate::oci::extract::Reference;
+use crate::remote::RemoteError;
 use crate::timestamp;
 
-/// The largest configuration of an image and the largest manifest that are read for a date, in bytes.
+/// The largest configuration of an image that is read for a date, in bytes.
 const DATED_BYTES: usize = 4 << 20;
 
 /// The most parts of an artifact, and images of an index, whose dates are read.
@@ -57,14 +57,21 @@ impl Fetcher {
     pub(super) async fn check_age(
         &self,
         cached: &Cached,
+        reference: &Reference,
         digest: Digest,
-        manifest: &str,
+        manifest: &serde_json::Value,
         previous: &[Digest],
-    ) -> Result<(), UpstreamError> {
+    ) -> Result<(), RemoteError> {
         if cached.upstream.min_age.is_zero() {
             return Ok(());
         }
-        let dated: Dated = serde_json::from_str(manifest).unwrap_or_default();
+        // They have no date, and their image was old enough. A tag must not move to one, though.
+        if matches!(reference, Reference::Digest(_)) && self.is_statement(cached, digest, manifest).await? {
+            return Ok(());
+        }
+        let mut dated = Dated::deserialize(manifest).unwrap_or_default();
+        let attestations: HashMap<_, _> = attestations_in(manifest).into_iter().collect();
+        dated.manifests.retain(|image| !attestations.contains_key(&image.digest));
         let (mut newest, mut undated) = (None, None);
         for image in dated.manifests.iter().filter(|image| !previous.contains(&image.digest)).take(DATED_MAX) {
             match self.uploaded_image(cached, &image.digest).await {
@@ -89,29 +96,28 @@ impl Fetcher {
     }
 
     /// As [`Fetcher::check_age`], if the manifest has been checked before.
-    pub(super) fn check_known_age(&self, cached: &Cached, digest: &Digest) -> Result<(), UpstreamError> {
+    pub(super) fn check_known_age(&self, cached: &Cached, digest: &Digest) -> Result<(), RemoteError> {
         let known = self.0.manifests.uploaded.get(&(cached.repository.clone(), *digest));
         known.map_or(Ok(()), |uploaded| old_enough(cached, uploaded))
     }
 
-    async fn uploaded_image(&self, cached: &Cached, digest: &Digest) -> Result<SystemTime, UpstreamError> {
-        let image = self.request(Method::GET, cached, &format!("manifests/{digest}")).await?;
-        let image = read(image, DATED_BYTES).await.map_err(unreadable)?;
+    async fn uploaded_image(&self, cached: &Cached, digest: &Digest) -> Result<SystemTime, RemoteError> {
+        let image = self.remote(cached)?.manifest(&Reference::Digest(*digest)).await?.body;
         self.uploaded(cached, serde_json::from_slice(&image).unwrap_or_default()).await
     }
 
     /// When the newest part was uploaded.
-    async fn uploaded(&self, cached: &Cached, dated: Dated) -> Result<SystemTime, UpstreamError> {
+    async fn uploaded(&self, cached: &Cached, dated: Dated) -> Result<SystemTime, RemoteError> {
         let unknown = || {
             let registry = cached.upstream.registry();
             let message = format!("cannot find out how long {registry} has had this image, which min_age requires");
-            UpstreamError::new(StatusCode::FORBIDDEN, message)
+            RemoteError::new(StatusCode::FORBIDDEN, message)
         };
         let config = dated.config.ok_or_else(unknown)?;
-        let answer = self.request(Method::GET, cached, &format!("blobs/{}", config.digest)).await?;
-        let mut newest = modified(&answer);
+        let answer = self.remote(cached)?.blob(&config.digest, 0).await?;
+        let mut newest = answer.modified;
         let config: Config =
-            serde_json::from_slice(&read(answer, DATED_BYTES).await.map_err(unreadable)?).unwrap_or_default();
+            serde_json::from_slice(&answer.read(&cached.upstream, DATED_BYTES).await?).unwrap_or_default();
         // The configuration of an image contains the digests of its layers, so its date is enough.
         if !dated.layers.is_empty() && config.rootfs.diff_ids.len() == dated.layers.len() {
             // Without its time zone, because ages are days.
@@ -126,23 +132,14 @@ impl Fetcher {
             return Err(unknown());
         }
         for layer in dated.layers {
-            let answer = self.request(Method::GET, cached, &format!("blobs/{}", layer.digest)).await?;
-            newest = newest.max(Some(modified(&answer).ok_or_else(unknown)?));
+            let answer = self.remote(cached)?.blob(&layer.digest, 0).await?;
+            newest = newest.max(Some(answer.modified.ok_or_else(unknown)?));
         }
         newest.ok_or_else(unknown)
     }
 }
 
-fn modified(answer: &Response) -> Option<SystemTime> {
-    let modified: HttpDate = answer.headers().get(LAST_MODIFIED)?.to_str().ok()?.parse().ok()?;
-    Some(modified.into())
-}
-
-fn unreadable(error: anyhow::Error) -> UpstreamError {
-    UpstreamError::unavailable(format!("cannot find out the age of the image: {error:#}"))
-}
-
-fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), UpstreamError> {
+fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), RemoteError> {
     let (age, min_age) = (uploaded.elapsed().unwrap_or_default(), cached.upstream.min_age);
     if age >= min_age {
         return Ok(());
@@ -150,5 +147,5 @@ fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), UpstreamError
     let (registry, age) = (cached.upstream.registry(), timestamp::duration(Duration::from_secs(age.as_secs())));
     let min_age = timestamp::duration(min_age);
     let message = format!("this image has only been at {registry} for {age}, but min_age is {min_age}");
-    Err(UpstreamError::new(StatusCode::FORBIDDEN, message))
+    Err(RemoteError::new(StatusCode::FORBIDDEN, message))
 }

@@ -23,7 +23,7 @@ pub(crate) struct FetchQuery {
     offset: u64,
 }
 
-/// Responds with a manifest or the upstream's [`UpstreamError`](super::UpstreamError).
+/// Responds with a manifest or the upstream's [`RemoteError`](super::RemoteError).
 pub(crate) async fn manifest(fetcher: Fetcher, path: web::Path<String>, query: web::Query<FetchQuery>) -> HttpResponse {
     let (Ok(reference), Ok(repository)) = (Reference::parse(&path), query.repository.parse::<RepositoryName>()) else {
         return HttpResponse::BadRequest().finish();
@@ -35,8 +35,15 @@ pub(crate) async fn manifest(fetcher: Fetcher, path: web::Path<String>, query: w
     }
 }
 
+/// Responds with the referrers of `subject` at the upstream; without one, with the tags.
+pub(crate) async fn list(fetcher: Fetcher, subject: Option<Digest>, query: web::Query<FetchQuery>) -> HttpResponse {
+    let Ok(repository) = query.repository.parse() else { return HttpResponse::BadRequest().finish() };
+    let Ok(Some(cached)) = fetcher.cached(&repository) else { return HttpResponse::NotFound().finish() };
+    HttpResponse::Ok().json(fetcher.list_at_upstream(&cached, subject).await)
+}
+
 /// Streams a blob while it arrives. 409 if this node itself reads it from another one, 422 with the upstream's
-/// [`UpstreamError`](super::UpstreamError).
+/// [`RemoteError`](super::RemoteError).
 pub(crate) async fn blob(fetcher: Fetcher, path: web::Path<String>, query: web::Query<FetchQuery>) -> HttpResponse {
     let (Ok(digest), Ok(repository)) = (path.parse::<Digest>(), query.repository.parse::<RepositoryName>()) else {
         return HttpResponse::BadRequest().finish();

@@ -1,5 +1,6 @@
 //! Policies on every node, and the webhooks as the API server of a Kubernetes cluster calls them.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -7,9 +8,12 @@ use chaos_tests::client::Method;
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::wait;
 use chaos_tests::webhooks::{ApiServer, Files, Hook, pod};
+use futures::future::try_join_all;
 use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::fixture::{SOON, each, flotilla, on_cluster, push_small, want};
+use crate::problems::Views;
 
 const OURS: &str = "kind: policy\nname: ours\nmode: enforce\nnamespaces: [prod]\ndefault: deny\nrules:\n- name: ours\n  images: ['reg.example/**']\n  verb: approve\n- name: here\n  images: ['reg.example/**']\n  verb: {require: {exists: true}}\n";
 
@@ -210,6 +214,13 @@ fn the_strict_deny_without_a_quorum() -> Result<()> {
         deletion["request"]["operation"] = "DELETE".into();
         deletion["request"]["object"] = Value::Null;
         ensure!(api_server.call_at(0, Hook::Validate, &deletion).await?.allowed);
+        // A restart does not turn the denial into a failed call.
+        cluster.node(0).kill();
+        cluster.node(0).restart()?;
+        let review = pod("prod", &["nginx"]);
+        let denied =
+            wait::until_ok(SOON, "it answers", async || api_server.call_at(0, Hook::Validate, &review).await).await?;
+        ensure!(!denied.allowed && denied.message.contains("without_quorum"), "{}", denied.message);
         Ok(())
     })
 }
@@ -229,5 +240,76 @@ fn policies_are_explained_and_tested_on_the_command_line() -> Result<()> {
         let (done, said) = flotilla(&["policy", "test", cases]).await?;
         ensure!(done && said.contains("failed: 0"), "{said}");
         Ok(())
+    })
+}
+
+#[test]
+fn a_node_that_has_not_caught_up_leaves_the_decision_to_the_failure_policy() -> Result<()> {
+    with_webhooks(&[], async |cluster, api_server| {
+        without_two(cluster, api_server).await?;
+        cluster.node(0).kill();
+        cluster.node(0).restart()?;
+        let (client, review) = (&each(cluster)[0], pod("prod", &["nginx"]));
+        wait::until_ok(SOON, "the call fails with the reason", async || {
+            let failed =
+                api_server.call_at(0, Hook::Validate, &review).await.err().context("it was decided")?.to_string();
+            ensure!(failed.contains("answered 503") && failed.contains("has not caught up"), "{failed}");
+            Ok(())
+        })
+        .await?;
+        ensure!(api_server.call_at(0, Hook::Validate, &pod("prod", &[])).await?.allowed);
+        client.get("/healthz").await?.expect(&[200])?;
+        wait::until_ok(3 * SOON, "it serves pulls", async || Ok(client.get("/readyz").await?.expect(&[200])?)).await?;
+        let views = Views::of(cluster);
+        views.show(cluster, "pods_unchecked", "has not caught up").await?;
+        cluster.node(1).restart()?;
+        views.lose(cluster, "pods_unchecked").await?;
+        let denied =
+            wait::until_ok(SOON, "it decides", async || api_server.call_at(0, Hook::Validate, &review).await).await?;
+        ensure!(!denied.allowed && denied.message.contains("ours"), "{}", denied.message);
+        Ok(())
+    })
+}
+
+#[test]
+fn no_call_fails_during_a_rolling_update() -> Result<()> {
+    with_webhooks(&[], async |cluster, _| {
+        each(cluster)[0].apply(OURS).await?;
+        push_small(cluster, "team/app", "v1").await?;
+        let ((files, ports), listener) = (cluster.webhooks()?, TcpListener::bind("127.0.0.1:0").await?);
+        let api_server = ApiServer::new(files, vec![listener.local_addr()?.port()], None)?;
+        let (endpoint, calls) = (Cell::new(0), Cell::new(0));
+        // As with a Service, connections stay with their node. All of them are at the one that is stopped next.
+        let service = async {
+            while let Ok((mut caller, _)) = listener.accept().await {
+                let mut node = TcpStream::connect(("127.0.0.1", ports[endpoint.get()])).await?;
+                tokio::spawn(async move { tokio::io::copy_bidirectional(&mut caller, &mut node).await });
+            }
+            anyhow::bail!("the Service has failed")
+        };
+        let load = try_join_all((0..8).map(async |_| -> Result<()> {
+            loop {
+                let verdict = api_server.call(Hook::Validate, &pod("prod", &["reg.example/team/app:v1"])).await?;
+                ensure!(verdict.allowed, "{}", verdict.message);
+                calls.set(calls.get() + 1);
+            }
+        }));
+        let update = async {
+            for (number, node) in cluster.nodes().iter().enumerate() {
+                let before = calls.get();
+                let is_loaded = async || (calls.get() > before + 100).then_some(()).context("too few");
+                wait::until_ok(SOON, "reviews are answered", is_loaded).await?;
+                endpoint.set((number + 1) % ports.len());
+                node.stop().await?;
+                node.restart()?;
+                cluster.wait_ready(SOON).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            failed = service => failed,
+            failed = load => failed.map(drop),
+            updated = update => updated,
+        }
     })
 }

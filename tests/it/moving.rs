@@ -1,88 +1,14 @@
 //! Imports from another registry that does not provide everything: a Flotilla behind a proxy that fails some requests.
 
-use std::sync::Arc;
-
-use actix_web::dev::ServerHandle;
-use actix_web::web::{self, Bytes, Data};
-use actix_web::{App, HttpRequest, HttpResponse, HttpServer};
+use actix_web::HttpResponse;
+use actix_web::web::Bytes;
 use anyhow::{Result, ensure};
 use chaos_tests::client::Way;
-use chaos_tests::cluster::{Cluster, Options};
-use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor};
-use parking_lot::Mutex;
+use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use serde_json::json;
 
-use crate::fixture::{RUNTIME, flotilla, push_small, tags_of};
-
-/// Answers a request in place of the registry, or lets it pass.
-type Rule = Box<dyn FnMut(&HttpRequest) -> Option<HttpResponse> + Send>;
-
-/// A proxy before a registry.
-struct Proxy {
-    url: String,
-    rule: Arc<Mutex<Rule>>,
-    handle: ServerHandle,
-}
-
-#[derive(Clone)]
-struct Shared {
-    target: String,
-    http: reqwest::Client,
-    rule: Arc<Mutex<Rule>>,
-}
-
-async fn forward(shared: Data<Shared>, request: HttpRequest) -> HttpResponse {
-    let own = (shared.rule.lock())(&request);
-    if let Some(own) = own {
-        return own;
-    }
-    let method = reqwest::Method::from_bytes(request.method().as_str().as_bytes()).expect("a method");
-    let url = format!("{}{}", shared.target, request.uri());
-    let Ok(answer) = shared.http.request(method, url).send().await else { return HttpResponse::BadGateway().finish() };
-    let mut response = HttpResponse::build(answer.status().as_u16().try_into().expect("a status"));
-    // Before version 1.1 of the specification, nobody had to send the digest.
-    let digest = if request.path().starts_with("/v2/old/") { None } else { Some("docker-content-digest") };
-    for name in ["content-type", "link"].into_iter().chain(digest) {
-        if let Some(value) = answer.headers().get(name) {
-            response.insert_header((name, value.as_bytes()));
-        }
-    }
-    response.body(answer.bytes().await.unwrap_or_default())
-}
-
-impl Proxy {
-    fn start(target: &str) -> Result<Self> {
-        let rule: Arc<Mutex<Rule>> = Arc::new(Mutex::new(Box::new(|_| None)));
-        let shared = Shared { target: target.to_owned(), http: reqwest::Client::new(), rule: rule.clone() };
-        let app = move || App::new().app_data(Data::new(shared.clone())).default_service(web::to(forward));
-        let server = HttpServer::new(app).workers(1).disable_signals().bind("127.0.0.1:0")?;
-        let url = format!("http://{}", server.addrs()[0]);
-        let server = server.run();
-        let handle = server.handle();
-        tokio::spawn(server);
-        Ok(Self { url, rule, handle })
-    }
-
-    fn now(&self, rule: impl FnMut(&HttpRequest) -> Option<HttpResponse> + Send + 'static) {
-        *self.rule.lock() = Box::new(rule);
-    }
-}
-
-/// Runs a test with a registry, a proxy before it, and a single empty node.
-fn on_registries(test: impl AsyncFnOnce(&Cluster, &Proxy, &Cluster) -> Result<()>) -> Result<()> {
-    RUNTIME.block_on(async {
-        let origin = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
-        let target = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
-        let proxy = Proxy::start(&origin.node(0).url)?;
-        let result = test(&origin, &proxy, &target).await;
-        proxy.handle.stop(false).await;
-        origin.judged(target.judged(result))
-    })
-}
-
-fn status(status: u16) -> Option<HttpResponse> {
-    Some(HttpResponse::build(status.try_into().expect("a status")).finish())
-}
+use crate::fixture::{flotilla, push_small, tags_of};
+use crate::stand_in::{on_registries, status};
 
 #[test]
 fn what_another_registry_cannot_provide_is_named_and_the_rest_is_copied() -> Result<()> {
@@ -93,7 +19,7 @@ fn what_another_registry_cannot_provide_is_named_and_the_rest_is_copied() -> Res
             push_small(origin, repository, tag).await?;
         }
         let (incomplete, _) = push_small(origin, "team/app", "incomplete").await?;
-        let layer = format!("/v2/team/app/blobs/{}", chaos_tests::image::sha256(&incomplete.blobs[1]));
+        let layer = format!("/v2/team/app/blobs/{}", sha256(&incomplete.blobs[1]));
         proxy.now(move |request| match request.path() {
             "/v2/_catalog" => Some(HttpResponse::Ok().json(json!({
                 "repositories": ["Team/Upper", "old", "team/app", "team/unlisted"],
@@ -156,4 +82,9 @@ fn each_import_from_a_registry_that_limits_pulls_completes_some_images() -> Resu
         ensure!(tags_of(&target.client(), "team/multi").await? == tags);
         Ok(())
     })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_stops_at_once_at_a_limit_that_lasts() -> Result<()> {
+    chaos_tests::scenarios::limited_import(32, 30).await
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
@@ -42,6 +43,10 @@ struct Objects {
     forbidden: Mutex<Option<String>>,
     objects: Mutex<BTreeMap<String, Vec<u8>>>,
     parts: Mutex<BTreeMap<usize, Vec<u8>>>,
+    /// How long each part takes, and how many are under way now and were at most.
+    part_time: Mutex<Duration>,
+    under_way: AtomicUsize,
+    most_under_way: AtomicUsize,
 }
 
 struct ObjectStore {
@@ -66,6 +71,9 @@ impl ObjectStore {
             forbidden: Mutex::default(),
             objects: Mutex::default(),
             parts: Mutex::default(),
+            part_time: Mutex::default(),
+            under_way: AtomicUsize::new(0),
+            most_under_way: AtomicUsize::new(0),
         });
         let served = objects.clone();
         let server = tokio::spawn(async move {
@@ -183,6 +191,12 @@ impl Objects {
     async fn serve(&self, connection: TcpStream) -> Result<()> {
         let mut connection = BufReader::new(connection);
         while let Some(request) = Request::read(&mut connection).await? {
+            if request.query.contains_key("partNumber") {
+                let (count, time) = (self.under_way.fetch_add(1, Ordering::Relaxed) + 1, *self.part_time.lock());
+                self.most_under_way.fetch_max(count, Ordering::Relaxed);
+                tokio::time::sleep(time).await;
+                self.under_way.fetch_sub(1, Ordering::Relaxed);
+            }
             let answer = self.answer(&request);
             let mut head = format!("HTTP/1.1 {} -\r\ncontent-length: {}\r\n", answer.status, answer.body.len());
             answer.headers.iter().for_each(|(name, value)| head.push_str(&format!("{name}: {value}\r\n")));
@@ -374,6 +388,20 @@ fn an_error_names_the_blob_and_hides_no_other() -> Result<()> {
         let (done, said) = store.flotilla(&["export", "verify", ARCHIVE], &[]).await?;
         ensure!(!done && said.contains(&format!("cannot read the blob {layer} in {ARCHIVE}")), "{said}");
         ensure!(said.contains("1 damaged, 0 missing") && said.contains("1 blob could not be read"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn few_parts_share_a_slow_line() -> Result<()> {
+    on_cluster(async |cluster| {
+        let store = ObjectStore::start(Checksums::Ignored).await?;
+        *store.objects.part_time.lock() = Duration::from_secs(1);
+        push(cluster, "objects/line", 33 * MIB).await?;
+        store.export(cluster, "objects/line", &[]).await?;
+        // The last part does not wait for its turn.
+        let most = store.objects.most_under_way.load(Ordering::Relaxed);
+        ensure!((1..=3).contains(&most), "{most} of five parts at a time");
         Ok(())
     })
 }

@@ -6,9 +6,11 @@ use anyhow::{Result, ensure};
 use chaos_tests::client::Client;
 use chaos_tests::cluster::{Cluster, Node, Options};
 use chaos_tests::nemesis::Syncs;
+use chaos_tests::raw::Connection;
 use chaos_tests::wait::until_ok;
+use futures::future::try_join_all;
 
-use crate::fixture::{SOON, each, on_own_cluster, push_small};
+use crate::fixture::{SOON, each, on_cluster_with, on_own_cluster, push_small};
 
 /// How long a node waits for a majority before it serves what it has.
 const ALONE_AFTER: Duration = Duration::from_secs(30);
@@ -115,5 +117,21 @@ fn a_disk_that_hangs_fails_the_liveness_probe_of_its_node_alone() -> Result<()> 
         drop(disk);
         until_ok(SOON, "it goes on", async || probe(&clients[ill], "/healthz", 200).await).await?;
         probe(&clients[ill], "/readyz", 200).await.map(drop)
+    })
+}
+
+#[test]
+fn five_hundred_connections_are_made_at_once_while_a_node_is_busy() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let node = cluster.node(0);
+        // It accepts none, so a SYN that is dropped once is dropped each time.
+        node.pause()?;
+        let opened = tokio::time::timeout(SOON, try_join_all((0..500).map(|_| Connection::open(&node.url)))).await;
+        node.resume()?;
+        for mut connection in opened?? {
+            connection.request("GET", "/healthz", &[]).await?;
+            ensure!(connection.head(SOON).await?.status == 200);
+        }
+        Ok(())
     })
 }

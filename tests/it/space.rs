@@ -3,11 +3,14 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Way};
+use chaos_tests::cluster::{Options, fake_time};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, random_bytes, sha256};
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, each, flotilla, is_error, on_cluster, on_own_cluster, push_small, tags_of, want};
+use crate::fixture::{
+    SOON, each, flotilla, is_error, on_cluster, on_cluster_with, on_own_cluster, push_small, tags_of, want,
+};
 
 const MIB: usize = 1 << 20;
 
@@ -148,5 +151,32 @@ fn an_image_for_several_platforms_stays_whole_and_can_be_restored_after_its_dele
             }
         }
         Ok(())
+    })
+}
+
+#[test]
+fn a_refused_push_only_takes_from_a_quota_for_an_hour() -> Result<()> {
+    if !fake_time().exists() {
+        ensure!(std::env::var_os("CI").is_none(), "in CI nothing is skipped; libfaketime is absent");
+        println!("libfaketime is absent, so this test is skipped");
+        return Ok(());
+    }
+    on_cluster_with(Options { nodes: 1, clocks: true, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        client.apply("kind: retention\nquotas:\n- {repositories: 'team/**', limit: 1MiB}\n").await?;
+        let (_, kept) = push_small(cluster, "team/large", "kept").await?;
+        let (large, small) =
+            (Image::random(&mut rand::rng(), &[900_000; 2]), Image::random(&mut rand::rng(), &[500_000]));
+        for (repository, image) in [("team/large", &large), ("team/small", &small)] {
+            let refused = client.push(repository, "v1", image, Way::Put).await.err().context("it was accepted")?;
+            ensure!(refused.status() == Some(403), "{refused}");
+        }
+        client.push_blob("other", &large.blobs[1], Way::Put).await?;
+        cluster.node(0).set_clock(3700)?;
+        until_ok(SOON, "there is room", async || Ok(client.push("team/small", "v1", &small, Way::Put).await?)).await?;
+        client.get(&format!("/v2/team/large/blobs/{}", sha256(&large.blobs[1]))).await?.expect(&[404])?;
+        client.post("/api/v1/gc/run").await?.expect(&[200])?;
+        client.pull_blob("other", &sha256(&large.blobs[1])).await?;
+        Ok(client.verify(&kept).await?)
     })
 }

@@ -182,7 +182,7 @@ impl Proxy {
 }
 
 /// The settings with an upstream at this URL.
-fn settings(url: &str, more: &str) -> String {
+pub(crate) fn settings(url: &str, more: &str) -> String {
     format!(
         "kind: settings\n{more}upstreams:\n- {{images: hub.example/**, repositories: hub/**, url: '{url}', fresh_for: 1s}}\n"
     )
@@ -201,7 +201,7 @@ fn with_upstream(test: impl AsyncFnOnce(&Client, &Proxy, &Cluster) -> Result<()>
     })
 }
 
-async fn pull(client: &Client, repository: &str, image: &Image) -> Result<()> {
+pub(crate) async fn pull(client: &Client, repository: &str, image: &Image) -> Result<()> {
     let manifest = client.manifest(repository, &image.digest).await?.expect(&[200])?;
     ensure!(manifest.body == image.manifest, "another manifest");
     for blob in &image.blobs {
@@ -593,7 +593,7 @@ fn images_that_were_pulled_longest_ago_make_room_for_others() -> Result<()> {
         client.apply(&(settings(&proxy.url, fixed) + quota)).await?;
         let images: Vec<_> = (0..8).map(|_| Image::random(&mut rand::rng(), &[2_000, 3_000_000])).collect();
         let has = async |number: usize| {
-            let list = client.get("/v2/hub/app/tags/list").await?.expect(&[200])?;
+            let list = client.get("/v2/hub/app/tags/list?stored=true").await?.expect(&[200])?;
             Ok::<_, anyhow::Error>(list.text().contains(&format!("\"v{number}\"")))
         };
         for (number, image) in images.iter().enumerate() {
@@ -666,7 +666,7 @@ fn only_images_below_the_quota_that_is_reached_make_room() -> Result<()> {
             client.manifest(&repository, tag).await?.expect(&[200])?;
             pull(&client, &repository, &image).await?;
             until_ok(SOON, "the image is kept", async || {
-                let tags = client.get(&format!("/v2/{repository}/tags/list")).await?.expect(&[200])?;
+                let tags = client.get(&format!("/v2/{repository}/tags/list?stored=true")).await?.expect(&[200])?;
                 ensure!(tags.text().contains(&format!("\"{tag}\"")), "{}", tags.text());
                 Ok(())
             })
@@ -695,7 +695,7 @@ fn only_images_below_the_quota_that_is_reached_make_room() -> Result<()> {
         for number in 0..5 {
             pulled("small/app", &format!("v{number}")).await?;
         }
-        let tags = client.get("/v2/hub/wide/app/tags/list").await?.expect(&[200])?.json();
+        let tags = client.get("/v2/hub/wide/app/tags/list?stored=true").await?.expect(&[200])?.json();
         ensure!(tags["tags"].as_array().is_some_and(|tags| tags.len() == 3), "{tags}");
         for number in 3..9 {
             pulled("wide/app", &format!("v{number}")).await?;
@@ -729,7 +729,10 @@ fn images_are_held_back_until_their_upstream_has_had_them_for_long_enough() -> R
             let held = client.manifest("hub/app", "v1").await?.expect(&[200])?;
             ensure!(held.body == images[0].manifest, "it is served");
             let warning = held.header("warning").context("no warning")?;
-            ensure!(warning.contains("has only been at hub.example for 2d, but min_age is 3d"), "{warning}");
+            ensure!(
+                warning.contains("has only been at hub.example for 2d") && warning.contains("min_age is 3d"),
+                "{warning}"
+            );
             Ok(())
         })
         .await?;
@@ -948,6 +951,10 @@ fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()>
             cluster.wait_ready(SOON).await?;
             let clients = each(&cluster);
             try_join_all(clients.iter().map(|client| pull(client, "hub/library/app", &image))).await?;
+            let tags = clients[0].get("/v2/hub/library/app/tags/list").await?.expect(&[200])?;
+            ensure!(tags.json()["tags"] == json!(["v1"]) && tags.header("warning").is_none(), "{tags:?}");
+            let referrers = clients[0].get(&format!("/v2/hub/library/app/referrers/{}", image.digest)).await?;
+            ensure!(referrers.status == 200 && referrers.header("warning").is_none(), "{referrers:?}");
             let (file, url) = (place("config.json"), cluster.urls().join(","));
             fs::write(&file, credentials.replace("hub.example", origin.url.trim_start_matches("http://")))?;
             let file = file.to_str().context("a path")?;

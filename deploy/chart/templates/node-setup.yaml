@@ -103,5 +103,6 @@ spec:
     - name: http
       port: 5000
       targetPort: http
+      appProtocol: {{ include "flotilla.scheme" $ }}
 {{- end }}
 {{- end }}

@@ -21,6 +21,7 @@ spec:
     - name: http
       port: 5000
       targetPort: http
+      appProtocol: {{ include "flotilla.scheme" $ }}
       {{- with .Values.service.nodePort }}
       nodePort: {{ int . }}
       {{- end }}
@@ -44,6 +45,7 @@ spec:
     - name: http
       port: 5000
       targetPort: http
+      appProtocol: {{ include "flotilla.scheme" $ }}
     - name: peer
       port: 7000
       targetPort: peer

@@ -5,7 +5,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::{Registry, WALK_PAGE};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord, Parents};
-use crate::rules::Rules;
+use crate::rules::{PUSH_MS, Quota, Rules};
 use crate::state_machine::keys;
 
 /// A manifest without a tag that a rule deletes.
@@ -64,6 +64,37 @@ impl Registry {
             }
         }
         Ok(found)
+    }
+
+    /// Up to `limit` blobs below a quota that have been unused for longer than a push may take, the oldest first. Walks the
+    /// unused blobs of all repositories.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn abandoned(
+        &self,
+        quota: &Quota,
+        now_ms: u64,
+        limit: usize,
+    ) -> Result<Vec<(RepositoryName, Digest)>, StorageError> {
+        let (mut found, mut after) = (Vec::new(), None::<Vec<u8>>);
+        loop {
+            for (key, _) in self.store.scan(&keys::garbage(keys::Queue::Link), after.take().as_deref(), WALK_PAGE)? {
+                match keys::parse_candidate(&key)? {
+                    (since_ms, _) if since_ms.saturating_add(PUSH_MS) > now_ms || found.len() == limit => {
+                        return Ok(found);
+                    }
+                    (_, Candidate::Link(repository, digest)) if quota.covers(&repository) => {
+                        found.push((repository, digest))
+                    }
+                    _ => {}
+                }
+                after = Some(key);
+            }
+            if after.is_none() {
+                return Ok(found);
+            }
+        }
     }
 
     /// The manifests of a repository without a tag that a rule deletes, now or later. Walks the repository.

@@ -6,7 +6,7 @@ use super::{Applied, State, keys, sizes, uses};
 use crate::command::{Body, Outcome, Refusal};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, LinkRecord};
-use crate::rules::MissingContent;
+use crate::rules::{MissingContent, PUSH_MS};
 
 /// Makes an uploaded blob part of a repository.
 pub(super) fn link(
@@ -84,6 +84,20 @@ pub(super) fn unlink(state: &mut State<'_>, repository: &RepositoryName, digest:
         true => Ok(Ok(Outcome::Done)),
         false => Ok(Err(state.unknown(repository, Refusal::BlobUnknown)?)),
     }
+}
+
+/// Removes the blobs that no push can still need, without the rest of their grace time.
+pub(super) fn release(state: &mut State<'_>, blobs: &[(RepositoryName, Digest)]) -> Applied {
+    let now_ms = state.time_ms();
+    // The bytes do not wait either, or a team could fill the disks with many times its quota.
+    let since_ms = now_ms.saturating_sub(state.rules().garbage_grace_ms());
+    for (repository, digest) in blobs {
+        let link: Option<LinkRecord> = state.get(&keys::link(repository, digest))?;
+        if link.is_some_and(|link| link.uses == 0 && link.unused_since_ms.saturating_add(PUSH_MS) <= now_ms) {
+            remove_link(state, repository, digest, since_ms)?;
+        }
+    }
+    Ok(Ok(Outcome::Done))
 }
 
 /// Removes a link. If nothing else holds the bytes, they count as unused since `since_ms`. Returns `false` if there is

@@ -74,6 +74,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::DeleteRepository { repository } => repositories::delete(state, repository),
         Command::RecordPulls(pulls) => pulls::record(state, pulls),
         Command::EvictManifest { repository, digest } => manifests::evict(state, repository, digest),
+        Command::ReleaseBlobs(abandoned) => blobs::release(state, abandoned),
         Command::MoveTags(changes) => tags::change_all(state, changes),
         Command::TouchBlob { repository, digest } => uses::touch(state, repository, digest),
         Command::CollectUntagged { repository, digests } => manifests::collect_untagged(state, repository, digests),

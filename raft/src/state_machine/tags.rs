@@ -15,7 +15,10 @@ pub(super) fn check(
     digest: Option<&Digest>,
     condition: Option<Condition>,
 ) -> Result<Option<Refusal>, StorageError> {
-    let rule = state.rules().immutable(repository, tag);
+    let mut rule = state.rules().immutable(repository, tag);
+    if rule.is_some() && digest.is_some() && state.level()? > 4 {
+        rule = state.rules().immovable(repository, tag);
+    }
     if condition.is_none() && rule.is_none() {
         return Ok(None);
     }

@@ -147,7 +147,7 @@ fn change(word: &str) -> TagChange {
 /// `delete-manifest REPO NAME` · `move CHANGE…` · `rules REVISION|- RULES` · `touch REPO NAME` ·
 /// `collect LIMIT [ORPHANS]` · `collect-untagged REPO NAMES` · `document NAME REVISION|- [TEXT]` ·
 /// `documents REVISION|first|- NAME=TEXT|-…` · `level LEVEL` · `delete-repository REPO` · `pull REPO NAME TIME` ·
-/// `space RULES` · `evict REPO NAME` · `fetch …` as `put …`
+/// `space RULES` · `evict REPO NAME` · `release REPO NAMES` · `fetch …` as `put …`
 fn command(line: &str) -> Command {
     let words: Vec<&str> = line.split_whitespace().collect();
     let repository = words[1].split(':').next().and_then(|name| name.parse().ok());
@@ -204,6 +204,9 @@ fn command(line: &str) -> Command {
         },
         "level" => Command::RaiseLevel { level: words[1].parse().expect("a level") },
         "delete-repository" => Command::DeleteRepository { repository },
+        "release" => {
+            Command::ReleaseBlobs(list(words.get(2)).into_iter().map(|blob| (repository.clone(), blob)).collect())
+        }
         "evict" => Command::EvictManifest { repository, digest: digest(words[2]) },
         "pull" => Command::RecordPulls(vec![Pulled {
             repository,
@@ -340,6 +343,44 @@ fn check(name: &str) {
         std::fs::write(&path, &played).expect("written");
     }
     assert_eq!(played, written, "{}", path.display());
+}
+
+#[test]
+fn only_blobs_that_no_push_can_need_are_released() {
+    let mut memory = Memory::default();
+    for line in ["level 5", "link app old x", "link app named x", "link app touched x", "put app m v1 named"] {
+        memory.one(command(line)).result.expect(line);
+    }
+    memory.waited_ms += crate::rules::PUSH_MS;
+    for line in ["link app new x", "touch app touched", "release app old,named,touched,new,absent"] {
+        memory.one(command(line)).result.expect(line);
+    }
+    let is_held = |name| memory.rows.contains_key(&keys::link(&"app".parse().expect("a name"), &digest(name)));
+    assert_eq!(["old", "named", "touched", "new"].map(is_held), [false, true, true, true]);
+}
+
+#[test]
+fn from_level_5_on_signatures_are_added_although_all_tags_are_immutable() {
+    let name = digest("image").to_string().replace(':', "-");
+    for (level, pattern, suffix, moves) in [
+        (4, "*", ".sig", false),
+        (5, "*", ".sig", true),
+        (5, "*", ".att", true),
+        (5, "*", "", false),
+        (5, "*", "0.sig", false),
+        (5, "*.sig", ".sig", false),
+        (5, "sha256-*", ".att", false),
+    ] {
+        let mut memory = Memory::default();
+        let mut works = |line: String| memory.one(command(&line)).result.is_ok();
+        assert!(works(format!("level {level}")));
+        assert!(works(format!(
+            r#"rules - {{"immutable_tags":[{{"name":"n","repositories":"**","tags":"{pattern}"}}]}}"#
+        )));
+        assert!(works(format!("put app one {name}{suffix} -")));
+        assert_eq!(works(format!("put app two {name}{suffix} -")), moves, "{level} {pattern} {suffix}");
+        assert!(!works(format!("delete-tag app {name}{suffix}")));
+    }
 }
 
 #[test]

@@ -35,6 +35,7 @@ use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::output::{complain, counted, say};
 use crate::health::members::Blobs;
 use crate::oci::manifest_document::{ManifestDocument, is_index};
+use crate::remote::RemoteReferrer;
 use provider::Provider;
 use tags::Changed;
 
@@ -213,8 +214,12 @@ impl Import {
         }
         let (total, done, reported) = (tags.len(), &Cell::new(0), &Cell::new(Instant::now()));
         let copies = stream::iter(tags).map(|((repository, digest), tags)| async move {
+            let name = match tags.as_slice() {
+                [] => format!("{repository}@{digest}"),
+                tags => format!("{repository}:{} ({digest})", tags.join(", ")),
+            };
             let copied = match source.missing.check_end() {
-                Ok(()) => self.copy(source, registry, &repository, digest).await,
+                Ok(()) => self.copy(source, registry, &repository, digest, &name).await,
                 end => end,
             };
             done.set(done.get() + 1);
@@ -222,10 +227,6 @@ impl Import {
                 complain(format_args!("{} of {} done", done.get(), counted(total, "image")));
                 reported.set(Instant::now());
             }
-            let name = match tags.as_slice() {
-                [] => format!("{repository}@{digest}"),
-                tags => format!("{repository}:{} ({digest})", tags.join(", ")),
-            };
             source.missing.or_note(name, copied).is_none().then_some((repository, digest))
         });
         copies.buffer_unordered(PUSHES).filter_map(future::ready).collect().await
@@ -241,6 +242,7 @@ impl Import {
         registry: &Present,
         repository: &RepositoryName,
         digest: Digest,
+        name: &str,
     ) -> anyhow::Result<()> {
         let push = async |digest| {
             let pushed = self.push(source, registry, repository.clone(), digest).await;
@@ -263,12 +265,12 @@ impl Import {
         }
         let mut known: HashSet<Digest> = subjects.iter().copied().collect();
         while let Some(subject) = subjects.pop() {
-            for Descriptor { digest, media_type, .. } in other.referrers(repository, &subject).await? {
+            for RemoteReferrer { digest, media_type } in other.referrers(repository, &subject, name).await? {
                 if !known.insert(digest) {
                     continue;
                 }
                 ensure!(known.len() < REFERRERS_MAX, "too many manifests refer to it");
-                source.media_types.lock().insert(digest, media_type);
+                source.media_types.lock().extend(media_type.map(|media_type| (digest, media_type)));
                 match push(digest).await {
                     Err(error) if error.is::<GaveUp>() => return Err(error),
                     pushed => source.missing.or_note(format_args!("{repository}@{digest}"), pushed),
@@ -337,7 +339,8 @@ impl Import {
             let document = document.map_err(|reason| anyhow!("the manifest {digest} is not valid: {reason}"))?;
             for child in document.manifests {
                 // Some registries allow indexes with missing images. The one here decides for itself.
-                if source.provider.has(&repository, &child).await? {
+                let is_here = registry.manifests.lock().contains(&(repository.clone(), child));
+                if !is_here && source.provider.has(&repository, &child).await? {
                     self.push(source, registry, repository.clone(), child).await?;
                 }
             }

@@ -1,5 +1,6 @@
 //! What an import could not copy.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -20,6 +21,8 @@ pub(super) struct Missing(Arc<Mutex<Noted>>);
 struct Noted {
     /// A line for each image or list that has a reason of its own.
     lines: Vec<String>,
+    /// A line for each image whose signatures could not be listed.
+    unknown: BTreeMap<String, String>,
     /// Why nothing else can be copied.
     end: Option<String>,
     /// The line for the first one that was affected by the end, and the number of others.
@@ -35,6 +38,12 @@ impl Missing {
             Some((_, others)) => *others += 1,
             none => *none = Some((line, 0)),
         }
+    }
+
+    /// Notes that an image may have signatures that were not copied.
+    pub(super) fn note_unknown_signatures(&self, image: &str, error: &anyhow::Error) {
+        let line = || format!("the signatures of {image} are unknown: {error:#}");
+        self.0.lock().unknown.entry(image.to_owned()).or_insert_with(line);
     }
 
     /// Returns what was found, or notes that it was not copied.
@@ -55,13 +64,13 @@ impl Missing {
 
     pub(super) fn is_empty(&self) -> bool {
         let noted = self.0.lock();
-        noted.lines.is_empty() && noted.left.is_none()
+        noted.lines.is_empty() && noted.unknown.is_empty() && noted.left.is_none()
     }
 
     /// Prints what was not copied.
     pub(super) fn print(&self) {
         let noted = self.0.lock();
-        noted.lines.iter().for_each(complain);
+        noted.lines.iter().chain(noted.unknown.values()).for_each(complain);
         if let Some((first, others)) = &noted.left {
             complain(first);
             if *others > 0 {

@@ -41,15 +41,22 @@ impl Containerd {
         let file = FILES.into_iter().find(|file| below(root, Path::new(file)).exists()).unwrap_or(USUAL_FILE);
         let (mut files, mut read) = (vec![PathBuf::from(file)], 0);
         let (mut version, mut config_path, mut has_mirrors) = (None, None, false);
+        let mut replaced_by = None;
         while let Some(path) = files.get(read).cloned() {
             read += 1;
             let config = parse(&below(root, &path))?;
             let written_for = config.get("version").and_then(Value::as_integer).unwrap_or_default();
             version.get_or_insert(written_for);
             // Later files win.
-            let registry = config.get("plugins").and_then(|plugins| plugins.get(plugin(written_for))?.get("registry"));
+            let section = config.get("plugins").and_then(|plugins| plugins.get(plugin(written_for)));
+            let registry = section.and_then(|section| section.get("registry"));
+            if section.is_some() {
+                replaced_by = registry.and_then(self::config_path).is_none().then(|| path.clone());
+            }
             config_path = registry.and_then(self::config_path).or(config_path);
-            has_mirrors |= registry.is_some_and(|registry| registry.get("mirrors").is_some());
+            has_mirrors |= registry.is_some_and(|registry| {
+                registry.get("mirrors").and_then(Value::as_table).is_some_and(|all| !all.is_empty())
+            });
             let imports =
                 config.get("imports").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
             for import in imports.flat_map(|import| matching(root, &path.with_file_name(import))) {
@@ -58,9 +65,19 @@ impl Containerd {
                 }
             }
         }
-        // All releases in use understand version 2. Those that understand version 4 have a default.
+        // All releases in use understand version 2. Those that understand version 4 have a default, unless there are mirrors.
         let version = version.unwrap_or_default().max(2);
-        let advice = (config_path.is_none() && version < 4).then(|| advice(file, version, has_mirrors));
+        let advice = match config_path {
+            None => (version < 4 || has_mirrors).then(|| advice(file, version, has_mirrors)),
+            Some(_) => replaced_by.filter(|_| version == 2).map(|import| {
+                format!(
+                    "config_path is not set in {}, which replaces the whole table [plugins.\"{}\"] in containerd 1.x. For these \
+                     releases, repeat config_path there, and restart containerd.",
+                    import.display(),
+                    plugin(version)
+                )
+            }),
+        };
         let config_path = config_path.unwrap_or_else(|| DEFAULT.to_owned());
         let mut directories = vec![PathBuf::from(config_path.split(':').next().unwrap_or_default())];
         if config_path.contains(':') {
@@ -78,9 +95,13 @@ fn advice(file: &str, version: i64, has_mirrors: bool) -> String {
         true => " Before that, move the `mirrors` in this table to files in that directory",
         false => "",
     };
+    let default = match has_mirrors {
+        true => "It has no default while there are `mirrors`, so",
+        false => "containerd 2.2 and later pulls anyway. For older releases,",
+    };
     let version_line = if version == 2 { " (if the file is empty, add `version = 2` as its first line)" } else { "" };
     format!(
-        "config_path is not set in {file}. containerd 2.2 and later pulls anyway. For older releases, set `config_path = \
+        "config_path is not set in {file}. {default} set `config_path = \
          \"{USUAL_DIRECTORY}\"` in the table [plugins.\"{}\".registry]{version_line}, and restart containerd.{mirrors}",
         plugin(version)
     )
@@ -153,6 +174,20 @@ mod tests {
         let config = format!("{V2}config_path = '/var/lib/rancher/k3s/agent/etc/containerd/certs.d'\n");
         let of_k3s = ("var/lib/rancher/k3s/agent/etc/containerd/config.toml", config.as_str());
         assert_eq!(found(&[of_k3s, (file, V2)]), reads("/var/lib/rancher/k3s/agent/etc/containerd/certs.d"));
+    }
+
+    #[test]
+    fn settings_that_take_the_directory_away_are_reported() {
+        let file = "etc/containerd/config.toml";
+        let mirrors = V3.replace("version = 3", "version = 4") + "mirrors.'docker.io'.endpoint = []\n";
+        let advice = found(&[(file, &mirrors)]).advice.expect("advice");
+        assert!(advice.contains("`mirrors`") && !advice.contains("anyway"), "{advice}");
+        for (version, is_replaced) in [(V2, true), (V3, false)] {
+            let config = format!("imports = ['gpu.toml']\n{version}config_path = '/certs'\n");
+            let import = version.replace("registry]", "containerd]");
+            let advice = found(&[(file, &config), ("etc/containerd/gpu.toml", &import)]).advice;
+            assert_eq!(advice.is_some_and(|advice| advice.contains("gpu.toml")), is_replaced);
+        }
     }
 
     #[test]

@@ -76,8 +76,11 @@ impl Setup<'_> {
             registry => format!("{scheme}://{registry}"),
         };
         let mut text = format!("{MARK}{owner}\n# The last to be tried.\nserver = \"{server}\"\n{ca}");
+        // Otherwise, pushes for another registry would go to its mirror. containerd up to 2.1 refuses a file with `referrers`.
+        let is_own = self.registry == self.owner && self.registry.contains(':');
+        let capabilities = if is_own { "" } else { "capabilities = [\"pull\", \"resolve\"]\n" };
         for mirror in self.mirrors {
-            let _ = write!(text, "\n[host.\"{mirror}\"]\n{ca}dial_timeout = \"{DIAL_TIMEOUT}\"\n");
+            let _ = write!(text, "\n[host.\"{mirror}\"]\n{ca}{capabilities}dial_timeout = \"{DIAL_TIMEOUT}\"\n");
         }
         text
     }

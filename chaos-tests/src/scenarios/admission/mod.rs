@@ -239,7 +239,7 @@ impl Run {
             return Ok(());
         }
         if verdict.annotations["revision"].is_null() && self.was_down(node, began) {
-            // A node that was just started and has not caught up: no decision, so no admission.
+            // A node that was just started and has not caught up pins nothing. Its validating webhook fails.
             ensure!(verdict.allowed == (hook == Hook::Mutate) && verdict.patch.is_none(), "{verdict:?}");
             seen.undecided += 1;
             return Ok(());

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::sync::watch;
 
-use super::UpstreamError;
 use crate::blocking::blocking;
+use crate::remote::RemoteError;
 
 /// How much is read at a time for a client, in bytes.
 const PIECE: u64 = 256 << 10;
@@ -23,7 +23,7 @@ static NEXT: AtomicU64 = AtomicU64::new(0);
 
 /// A blob that is being fetched. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Arrival {
+pub(in crate::upstream) struct Arrival {
     pub(super) registry: Arc<str>,
     progress: watch::Receiver<Progress>,
     /// Whether another node relies on this one to ask the upstream.
@@ -47,7 +47,7 @@ pub(super) struct Progress {
     pub(super) is_kept: bool,
     /// How many bytes may be read. The last one only follows when the digest has been verified.
     pub(super) readable: u64,
-    pub(super) end: Option<Result<(), UpstreamError>>,
+    pub(super) end: Option<Result<(), RemoteError>>,
 }
 
 impl Arrival {
@@ -59,12 +59,12 @@ impl Arrival {
     }
 
     /// Whether this node reads the blob from another one, not from the upstream.
-    pub(super) fn is_relayed(&self) -> bool {
+    pub(in crate::upstream) fn is_relayed(&self) -> bool {
         self.progress.borrow().is_relayed
     }
 
     /// Whether the blob will be stored, once its size is known.
-    pub(super) fn is_kept(&self) -> bool {
+    pub(in crate::upstream) fn is_kept(&self) -> bool {
         self.progress.borrow().is_kept
     }
 
@@ -72,10 +72,10 @@ impl Arrival {
     ///
     /// # Errors
     /// 409 if this node reads the blob from another one.
-    pub(super) async fn size_for_peer(&self) -> Result<Option<u64>, UpstreamError> {
+    pub(in crate::upstream) async fn size_for_peer(&self) -> Result<Option<u64>, RemoteError> {
         let relayed = self.until(|progress| {
             let message = "this node reads the blob from another one";
-            progress.is_relayed.then(|| Err(UpstreamError::new(StatusCode::CONFLICT, message)))
+            progress.is_relayed.then(|| Err(RemoteError::new(StatusCode::CONFLICT, message)))
         });
         tokio::select! {
             // Both end when the blob has arrived.
@@ -86,7 +86,7 @@ impl Arrival {
     }
 
     /// The blob's size in bytes; `None` if the blob turns out to be in the repository.
-    pub(super) async fn size(&self) -> Result<Option<u64>, UpstreamError> {
+    pub(super) async fn size(&self) -> Result<Option<u64>, RemoteError> {
         self.until(|progress| match (progress.size, &progress.end) {
             (Some(size), Some(Err(problem))) if progress.readable < size => Some(Err(problem.clone())),
             (Some(size), _) => Some(Ok(Some(size))),
@@ -96,20 +96,28 @@ impl Arrival {
         .await
     }
 
-    async fn until<T>(&self, look: impl Fn(&Progress) -> Option<Result<T, UpstreamError>>) -> Result<T, UpstreamError> {
+    /// Waits until the blob has arrived, and has been stored if there is room.
+    pub(in crate::upstream) async fn end(&self) -> Result<(), RemoteError> {
+        self.until(|progress| progress.end.clone()).await
+    }
+
+    async fn until<T>(&self, look: impl Fn(&Progress) -> Option<Result<T, RemoteError>>) -> Result<T, RemoteError> {
         let mut progress = self.progress.clone();
         loop {
             if let Some(found) = look(&progress.borrow_and_update()) {
                 return found;
             }
             if progress.changed().await.is_err() {
-                return Err(UpstreamError::unavailable("the blob is no longer being fetched; try again"));
+                return Err(RemoteError::unavailable("the blob is no longer being fetched; try again"));
             }
         }
     }
 
     /// Streams a part of the blob.
-    pub(super) fn read(&self, range: Range<u64>) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+    pub(in crate::upstream) fn read(
+        &self,
+        range: Range<u64>,
+    ) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
         stream::unfold((self.clone(), range), |(arrival, range)| async move {
             if range.is_empty() {
                 return None;

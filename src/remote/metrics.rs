@@ -9,8 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use reqwest::Response;
 
-/// The header with the number of pulls that Docker Hub still allows, as in `76;w=21600`.
-const RATE_LIMIT_REMAINING: &str = "ratelimit-remaining";
+use super::response::remaining_pulls;
 
 /// Cheap to clone; clones count together.
 #[derive(Clone, Default)]
@@ -35,11 +34,7 @@ impl Metrics {
     pub(super) fn count(&self, upstream: &str, answer: Option<&Response>) {
         let status = answer.map_or("none".to_owned(), |answer| answer.status().as_u16().to_string());
         self.requests.get_or_create(&RequestLabels { upstream: upstream.to_owned(), status }).inc();
-        let remaining = answer.and_then(|answer| {
-            let text = answer.headers().get(RATE_LIMIT_REMAINING)?.to_str().ok()?;
-            text.split(';').next()?.trim().parse::<u64>().ok()
-        });
-        if let Some(remaining) = remaining {
+        if let Some(remaining) = answer.and_then(remaining_pulls) {
             self.remaining.get_or_create(&UpstreamLabels { upstream: upstream.to_owned() }).set(remaining);
         }
     }

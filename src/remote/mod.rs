@@ -1,0 +1,23 @@
+//! Reads from other registries. The cache, admission and `flotilla import` all ask through this layer, so they tolerate the
+//! same deviations from the distribution specification. It stores nothing, and never waits to repeat a failed request:
+//! its callers decide that by the [`Fault`].
+//!
+//! [`repository`] and [`lists`] know what to ask, and what to try instead. [`client`] sends one request, with a [`login`],
+//! to permitted [`addresses`].
+
+mod addresses;
+mod client;
+pub(crate) mod credentials;
+mod error;
+mod lists;
+mod login;
+mod metrics;
+mod outages;
+mod repository;
+mod response;
+
+pub(crate) use client::{Observed, RemoteClient};
+pub(crate) use error::{Fault, RemoteError};
+pub(crate) use lists::{Paged, RemoteReferrer};
+pub(crate) use metrics::Metrics;
+pub(crate) use repository::{RemoteManifest, RemoteRepository};
