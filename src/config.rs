@@ -5,6 +5,7 @@
 //! text. Values from the file and the environment are turned into flags first ([`sources`]), so every source uses the
 //! same parser. We do not use the `config` crate because it does not keep the line that a value came from.
 
+mod reading;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -155,7 +156,7 @@ pub(crate) struct Config {
 
     /// Origins of web pages that may call this node from a browser, such as https://ui.example, separated by commas.
     /// Use * for all; default: none
-    #[arg(long, value_name = "ORIGIN,…", value_delimiter = ',', value_parser = values::origin)]
+    #[arg(long, value_name = "ORIGIN,…", value_delimiter = ',', value_parser = crate::values::url::origin)]
     pub(crate) cors_origins: Vec<String>,
 
     /// Log level (error, warn, info or debug), or a filter such as info,flotilla_raft=debug. Use
@@ -182,6 +183,11 @@ pub(crate) struct Config {
     /// Consensus between the nodes.
     #[command(flatten)]
     pub(crate) raft: RaftConfig,
+
+    /// The values that `check-config` refuses, but with which a node starts, because earlier releases did.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) flaws: Vec<Refused>,
 }
 
 /// The audit log of this node, in the directory `audit` of `data_dir`. There is none with `auth` = off.
@@ -402,7 +408,7 @@ impl Loaded {
         }
         let config =
             Config::from_arg_matches(&sources::parse(&given)).expect("each value was checked when it was read");
-        let loaded = Self { config, origins: given.origins() };
+        let loaded = Self { config: Config { flaws: given.flaws(), ..config }, origins: given.origins() };
         match loaded.config.contradiction() {
             // Blame the setting that was given, not the default that it contradicts.
             Some((keys, reason)) => {

@@ -20,10 +20,10 @@ mod lifecycle;
 mod node;
 mod node_id;
 mod oci;
+mod pace;
 mod pages;
 mod peer_api;
 mod peer_client;
-mod pem;
 mod ports;
 mod problems;
 #[cfg(any(fuzzing, test))]
@@ -34,6 +34,7 @@ mod timestamp;
 mod upkeep;
 mod uploads;
 mod upstream;
+mod values;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -136,7 +136,6 @@ fn start_tasks(node: &web::Data<Node>) {
     tasks.every("disk reserve", RESERVE_CHECKED_EVERY, config, |config| async move {
         blocking(move || reserve::hold(&config.data_dir).map(drop)).await?
     });
-    tokio::spawn(documents::stored::report(consensus.clone()));
     health::watch(node);
     recovery::withdraw_once_healthy(tasks, consensus.clone(), config.data_dir.clone());
     node.secret.follow(tasks, consensus.clone());

@@ -10,6 +10,7 @@ use crate::admission::Admission;
 use crate::audit::AuditLog;
 use crate::blobs::Blobs;
 use crate::config::{Auth, Config};
+use crate::documents::in_force::InForce;
 use crate::feed::Feed;
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
@@ -29,6 +30,7 @@ use crate::upstream::Fetcher;
 pub(crate) struct Node {
     pub(crate) config: Arc<Config>,
     pub(crate) consensus: Consensus,
+    pub(crate) documents: InForce,
     pub(crate) secret: ClusterSecret,
     pub(crate) certificates: Certificates,
     pub(crate) readiness: Readiness,
@@ -73,20 +75,30 @@ impl Node {
     ) -> Self {
         let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
         let (readiness, tasks, requests) = (Readiness::default(), Tasks::default(), RequestMetrics::default());
-        let (uploads, upkeep) = (Uploads::new(blobs.clone()), Upkeep::new(blobs.clone(), installation.clone()));
+        let documents = InForce::default();
+        let (uploads, upkeep) =
+            (Uploads::new(blobs.clone()), Upkeep::new(blobs.clone(), documents.clone(), installation.clone()));
         let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone()));
         let fetcher = Fetcher::new(oci.clone(), upkeep.clone());
-        let access = Access::new(consensus.clone(), secret.clone(), config.auth != Auth::Off, kubernetes);
+        let access =
+            Access::new(consensus.clone(), documents.clone(), secret.clone(), config.auth != Auth::Off, kubernetes);
         let tls = certificates.clients.clone();
         let guard =
             Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
         Self {
-            admission: Arc::new(Admission::new(consensus.clone(), config.clone(), readiness.clone(), fetcher.clone())),
+            admission: Arc::new(Admission::new(
+                consensus.clone(),
+                documents.clone(),
+                config.clone(),
+                readiness.clone(),
+                fetcher.clone(),
+            )),
             guard: Data::new(guard),
             problems: Problems::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
             config,
             consensus,
+            documents,
             secret,
             certificates,
             readiness,

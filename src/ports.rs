@@ -19,9 +19,9 @@ use crate::admission::serve as webhooks;
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 use crate::http::guard::guard;
-use crate::http::pace::end_when_stalled;
 use crate::http::route::Route;
 use crate::node::Node;
+use crate::pace::end_when_stalled;
 use crate::{api, pages, peer_api, upstream};
 
 /// How long an idle connection is kept. Longer than clients keep theirs, so that they close first: Go keeps them

@@ -217,6 +217,8 @@ pub enum DocumentCondition {
     At(u64),
     /// No document of these kinds has ever existed. Otherwise nothing is changed, but the command is not refused.
     FirstOfKind,
+    /// None of the documents was put or deleted after this revision.
+    UnchangedSince(u64),
 }
 
 /// A condition for a change of a tag (RFC 9110, §13.1).
@@ -274,6 +276,8 @@ impl Command {
     /// The lowest level at which the command may be proposed: older releases cannot read it.
     pub fn level(&self) -> u32 {
         match self {
+            Self::ChangeDocuments { condition: Some(DocumentCondition::UnchangedSince(_)), .. }
+            | Self::ChangeRetention { condition: Some(DocumentCondition::UnchangedSince(_)), .. } => 5,
             Self::Found { .. }
             | Self::LinkBlob { .. }
             | Self::MountBlob { .. }

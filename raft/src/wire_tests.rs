@@ -170,6 +170,14 @@ fn commands() -> Vec<(&'static str, Command)> {
                 rules: Some(Box::new(rules())),
             },
         ),
+        (
+            "change-unchanged-documents",
+            Command::ChangeDocuments {
+                changes: Vec::new(),
+                condition: Some(DocumentCondition::UnchangedSince(3)),
+                rules: None,
+            },
+        ),
         ("place-node", Command::PlaceNode { node: 0xabc, zone: "eu-1a".into() }),
         ("drain-node", Command::DrainNode { node: 0xabc, draining: true }),
         ("collect", Command::Collect { orphans: vec![digest("a")], limit: 200 }),

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{DocumentName, Registry, RepositoryName};
+use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
@@ -13,6 +13,7 @@ use super::token::Claims;
 use super::{ADMINS, LoginError, OPERATOR};
 use crate::documents::access::{ANONYMOUS, AccessRules, Permission};
 use crate::documents::account::{Robot, User};
+use crate::documents::in_force::InForce;
 use crate::documents::issuer::Issuer;
 use crate::kubernetes::ServiceAccount;
 use crate::secret::Secret;
@@ -60,9 +61,8 @@ pub(super) struct Accounts {
     /// The robot of each token, by the token's hash, and when the token expires.
     pub(super) tokens: HashMap<[u8; 32], (Arc<Identity>, Option<Duration>)>,
     /// With the revisions of their documents.
-    issuers: Vec<(u64, Issuer)>,
-    /// With the revision of their document.
-    rules: (u64, Arc<AccessRules>),
+    issuers: Vec<(u64, Arc<Issuer>)>,
+    rules: Arc<AccessRules>,
 }
 
 /// Why a client may do something.
@@ -94,55 +94,33 @@ impl Reason {
 }
 
 impl Accounts {
-    /// Reads all accounts and rules. Keeps the former rules if they have not changed, because compiling their patterns
-    /// takes time. Blocks.
-    pub(super) fn read(registry: &Registry, changed: u64, former: &Self) -> Result<Self, StorageError> {
+    /// Collects all accounts and rules. Blocks.
+    pub(super) fn read(documents: &InForce, registry: &Registry, changed: u64) -> Result<Self, StorageError> {
         let cluster = registry.cluster_id()?.unwrap_or_default();
-        let mut accounts = Self { cluster, changed, ..Self::default() };
-        for name in registry.document_names()? {
-            if !KINDS.contains(&name.kind()) {
-                continue;
-            }
-            let Some((revision, version)) = registry.document_at(&name, u64::MAX)? else { continue };
-            let Some(text) = version.text else { continue };
-            if name.kind() == "access" && former.rules.0 == revision {
-                accounts.rules = former.rules.clone();
-                continue;
-            }
-            // Without the document, its clients may do less, never more.
-            if let Err(reason) = accounts.add(&name, revision, &text) {
-                tracing::error!(document = %name, reason, "this release does not understand an account or access rule");
-            }
-        }
+        let issuers =
+            documents.issuers(registry)?.into_iter().map(|issuer| (issuer.revision, issuer.content)).collect();
+        let mut accounts = Self { cluster, changed, issuers, rules: documents.access(registry)?, ..Self::default() };
+        documents.users(registry)?.iter().for_each(|user| accounts.add_user(&user.content, user.revision));
+        documents.robots(registry)?.iter().for_each(|robot| accounts.add_robot(&robot.content, robot.revision));
         Ok(accounts)
     }
 
-    fn add(&mut self, name: &DocumentName, revision: u64, text: &str) -> Result<(), String> {
-        let invalid = |error: crate::documents::InvalidDocument| error.to_string();
-        let account = |name: String, groups| {
-            let identity = Arc::new(Identity::new(&name, groups));
-            (name, Account { revision, identity })
-        };
-        match name.kind() {
-            "user" => {
-                let User { name, groups, password, .. } = User::parse(text).map_err(invalid)?;
-                let (full_name, account) = account(format!("user:{name}"), groups);
-                self.passwords.insert(name, password);
-                self.known.insert(full_name, account);
-            }
-            "robot" => {
-                let Robot { name, groups, tokens, .. } = Robot::parse(text).map_err(invalid)?;
-                let (full_name, account) = account(format!("robot:{name}"), groups);
-                for token in &tokens {
-                    let hash = token.hash().ok_or("invalid hash")?;
-                    self.tokens.insert(hash, (account.identity.clone(), token.expires_at()));
-                }
-                self.known.insert(full_name, account);
-            }
-            "issuer" => self.issuers.push((revision, Issuer::parse(text).map_err(invalid)?)),
-            _ => self.rules = (revision, Arc::new(AccessRules::parse(text).map_err(invalid)?)),
-        }
-        Ok(())
+    fn add_user(&mut self, user: &User, revision: u64) {
+        self.add(format!("user:{}", user.name), &user.groups, revision);
+        self.passwords.insert(user.name.clone(), user.password.clone());
+    }
+
+    fn add_robot(&mut self, robot: &Robot, revision: u64) {
+        let identity = self.add(format!("robot:{}", robot.name), &robot.groups, revision);
+        self.tokens.extend(
+            robot.tokens.iter().filter_map(|token| Some((token.hash()?, (identity.clone(), token.expires_at())))),
+        );
+    }
+
+    fn add(&mut self, name: String, groups: &[String], revision: u64) -> Arc<Identity> {
+        let identity = Arc::new(Identity::new(&name, groups.to_vec()));
+        self.known.insert(name, Account { revision, identity: identity.clone() });
+        identity
     }
 
     /// What a client can log in with: the hash of its password or of each token, or what its issuer's document says about
@@ -182,7 +160,7 @@ impl Accounts {
 
     /// The issuers with this URL. Each may accept another audience.
     pub(super) fn issuers(&self, url: &str) -> impl Iterator<Item = &Issuer> {
-        self.issuers.iter().map(|(_, issuer)| issuer).filter(move |issuer| issuer.url == url)
+        self.issuers.iter().map(|(_, issuer)| &**issuer).filter(move |issuer| issuer.has_url(url))
     }
 
     /// The revision of the issuer that gave a client its name, which is `user:ISSUER/NAME`; 0 for ServiceAccounts, which
@@ -195,7 +173,7 @@ impl Accounts {
     }
 
     /// The issuer that gave a client its name, with the revision of its document.
-    fn issuer(&self, client: &str) -> Option<&(u64, Issuer)> {
+    fn issuer(&self, client: &str) -> Option<&(u64, Arc<Issuer>)> {
         let (issuer, _) = client.strip_prefix("user:")?.split_once('/')?;
         self.issuers.iter().find(|(_, known)| known.name == issuer)
     }
@@ -213,12 +191,12 @@ impl Accounts {
         if identity.groups.iter().any(|group| group == ADMINS) {
             return Some(Reason::Admins);
         }
-        self.rules.1.allowing(&identity.subjects, needed, repository).map(Reason::Rule)
+        self.rules.allowing(&identity.subjects, needed, repository).map(Reason::Rule)
     }
 
     /// What an access rule says.
     pub(super) fn sentence(&self, rule: usize) -> Option<String> {
-        self.rules.1.sentence(rule)
+        self.rules.sentence(rule)
     }
 }
 
@@ -243,7 +221,12 @@ rules:
                     .to_owned(),
             ),
         ] {
-            accounts.add(&name.parse().expect("a name"), 7, &text).expect(name);
+            match name.split('/').next() {
+                Some("user") => accounts.add_user(&User::parse(&text).expect(name), 7),
+                Some("robot") => accounts.add_robot(&Robot::parse(&text).expect(name), 7),
+                Some("issuer") => accounts.issuers.push((7, Issuer::parse(&text).expect(name).into())),
+                _ => accounts.rules = AccessRules::parse(&text).expect(name).into(),
+            }
         }
         accounts
     }

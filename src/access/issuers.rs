@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::LoginError;
-use crate::documents::issuer::{Issuer, is_safe};
+use crate::documents::issuer::{Issuer, is_safe, same_url};
 use crate::kubernetes::{Kubernetes, ServiceAccount};
 
 /// What the tokens of ServiceAccounts must name as their audience.
@@ -107,14 +107,19 @@ impl Issuers {
     /// # Errors
     /// It is invalid, has expired, or is for another audience.
     pub(super) async fn verify(&self, token: &str, issuer: Option<&Issuer>) -> Result<Verified, LoginError> {
+        let unknown_issuer = || {
+            let named = named_issuer(token).unwrap_or_default().escape_default().to_string();
+            refused(format!("its issuer is unknown here: {named:.200}"))
+        };
         let source = match (issuer, &self.0.kubernetes) {
             (Some(issuer), _) => KeySource::OpenId(issuer.url.clone()),
             (None, Some(kubernetes)) => KeySource::Kubernetes(kubernetes.clone()),
-            (None, None) => return Err(refused("its issuer is unknown here")),
+            (None, None) => return Err(unknown_issuer()),
         };
         let header = decode_header(token).map_err(|error| refused(reason(&error, "")))?;
         let keys = self.0.keys.lock().entry(source.name().to_owned()).or_default().clone();
         let key = match keys.find(&source, header.kid.as_deref()).await {
+            Ok(None) if issuer.is_none() => return Err(unknown_issuer()),
             Ok(key) => key.ok_or_else(|| refused("its key is unknown"))?,
             Err(Unreachable) => return Err(LoginError::Unavailable(format!("the issuer {}", source.name()))),
         };
@@ -125,7 +130,8 @@ impl Issuers {
         validation.set_required_spec_claims(&["exp", "aud", "sub"]);
         validation.validate_nbf = true;
         if let Some(issuer) = issuer {
-            validation.set_issuer(&[&issuer.url]);
+            let url = issuer.url.trim_end_matches('/');
+            validation.set_issuer(&[url, &format!("{url}/"), &issuer.url]);
         }
         let verified =
             DecodingKey::from_jwk(&key).and_then(|key| decode::<Map<String, Value>>(token, &key, &validation));
@@ -237,7 +243,7 @@ async fn openid_keys(url: &str) -> anyhow::Result<JwkSet> {
     let http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build()?;
     let address = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
     let Discovered { issuer, jwks_uri } = get(&http, &address).await?;
-    ensure!(issuer == url, "{address} belongs to the issuer {issuer}");
+    ensure!(same_url(&issuer, url), "{address} belongs to the issuer {issuer}");
     ensure!(is_safe(&jwks_uri), "its keys are at {jwks_uri}, which is not https");
     get(&http, &jwks_uri).await
 }

@@ -28,6 +28,7 @@ use sha2::Digest as _;
 use uuid::Uuid;
 
 use crate::documents::access::Permission;
+use crate::documents::in_force::InForce;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
 use crate::secret::{ClusterSecret, Secret};
 use crate::timestamp::expiry;
@@ -80,6 +81,7 @@ pub(crate) struct Access(Arc<AccessInner>);
 
 struct AccessInner {
     consensus: Consensus,
+    documents: InForce,
     secret: ClusterSecret,
     /// Whether clients must log in. Otherwise, everyone may do everything.
     is_required: bool,
@@ -159,12 +161,14 @@ pub(crate) struct Explained {
 impl Access {
     pub(crate) fn new(
         consensus: Consensus,
+        documents: InForce,
         secret: ClusterSecret,
         is_required: bool,
         kubernetes: Option<Kubernetes>,
     ) -> Self {
         Self(Arc::new(AccessInner {
             consensus,
+            documents,
             secret,
             is_required,
             passwords: Passwords::new(),
@@ -177,6 +181,10 @@ impl Access {
             announced: Mutex::default(),
             reading: tokio::sync::Mutex::default(),
         }))
+    }
+
+    pub(crate) fn documents(&self) -> &InForce {
+        &self.0.documents
     }
 
     /// Whether clients must log in.
@@ -233,9 +241,8 @@ impl Access {
         if known.changed >= changed && !known.cluster.is_nil() {
             return Ok(known);
         }
-        let registry = self.0.consensus.registry().clone();
-        let former = known.clone();
-        let read = tokio::task::spawn_blocking(move || Accounts::read(&registry, changed, &former)).await;
+        let (documents, registry) = (self.0.documents.clone(), self.0.consensus.registry().clone());
+        let read = tokio::task::spawn_blocking(move || Accounts::read(&documents, &registry, changed)).await;
         let read = Arc::new(read.map_err(|error| StorageError::Corrupt { what: format!("accounts: {error}") })??);
         *self.0.accounts.lock() = read.clone();
         let revision = |accounts: &Accounts, name: &str| accounts.account(name).map(|account| account.revision);
@@ -325,6 +332,8 @@ impl Access {
             let client = Client::new(identity, Login::IdToken, accounts.clone());
             return Ok(Arc::new(Client { credential, ..client }));
         }
+        // Phones begin a name with a capital, and no account has one.
+        let name = &name.trim().to_ascii_lowercase();
         let hash = accounts.passwords.get(name).cloned();
         passwords.verify(address, name, password, hash.clone()).await?;
         let client = Client::named(&format!("user:{name}"), Login::Password, accounts);

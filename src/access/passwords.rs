@@ -16,6 +16,7 @@ use ring::hmac;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::LoginError;
+use crate::values::password::normalized;
 
 /// How long a verified password is remembered.
 const REMEMBERED: Duration = Duration::from_secs(60 * 60);
@@ -153,9 +154,12 @@ impl Passwords {
         let is_right = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
             let parsed = PasswordHash::new(hash.as_deref().unwrap_or(NOBODY));
-            let is_right = parsed
-                .is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
-                && hash.is_some();
+            // As it was sent first: releases up to 0.12 hashed it that way.
+            let forms = [Some(password.clone()), Some(normalized(&password)).filter(|other| *other != password)];
+            let fits = |hash| {
+                forms.iter().flatten().any(|form| Argon2::default().verify_password(form.as_bytes(), &hash).is_ok())
+            };
+            let is_right = parsed.is_ok_and(fits) && hash.is_some();
             match is_right {
                 true => this.0.right.insert(fingerprint, Instant::now()),
                 false => {

@@ -14,6 +14,7 @@ use super::hooks::{Grounds, Reply, Webhook, answer};
 use crate::documents::images::ImageRules;
 use crate::documents::parse_all;
 use crate::documents::policy::Policy;
+use crate::values::{duration, syntax, text};
 
 /// The files of a test case.
 const POLICY: &str = "policy.yaml";
@@ -37,17 +38,24 @@ impl Case {
     /// # Errors
     /// A file is missing or invalid. The message contains the line.
     pub(crate) fn load(folder: &Path) -> anyhow::Result<Self> {
-        let text = |name: &str| std::fs::read_to_string(folder.join(name)).with_context(|| name.to_owned());
+        let text = |name: &str| text::read(&folder.join(name));
         let policies = text(POLICY)?;
         let policies = parse_all(&policies).context(POLICY)?;
+        if let Some(other) = policies.iter().find(|document| document.name.kind() != "policy") {
+            bail!("{POLICY}: {} is not a policy; settings belong in {STATE}", other.name);
+        }
         let policies = policies.iter().map(|document| Policy::parse(&document.text, 0));
         let policies = policies.collect::<Result<_, _>>().context(POLICY)?;
         let state = Written::parse(&text(STATE)?).context(STATE)?;
-        let request = std::fs::read(folder.join(REQUEST)).context(REQUEST)?;
+        let request = text(REQUEST)?.into_bytes();
         let expected = match folder.join(RESPONSE).exists() {
-            true => Some(serde_json::from_str(&text(RESPONSE)?).context(RESPONSE)?),
+            true => Some(syntax::json(&text(RESPONSE)?).map_err(anyhow::Error::msg).context(RESPONSE)?),
             false => None,
         };
+        // A case may be about a request that is not JSON.
+        if expected.as_ref().is_some_and(|expected: &Value| expected["validate"]["http_status"].is_null()) {
+            syntax::json::<Value>(&text(REQUEST)?).map_err(anyhow::Error::msg).context(REQUEST)?;
+        }
         Ok(Self { policies, state, request, expected })
     }
 
@@ -115,18 +123,21 @@ impl Written {
     }
 
     fn read(&mut self, line: &str) -> anyhow::Result<()> {
-        let (word, rest) = line.split_once(' ').with_context(|| format!("{line:?} is incomplete"))?;
+        let (word, rest) = line.split_once(char::is_whitespace).with_context(|| format!("{line:?} is incomplete"))?;
         let words: Vec<&str> = rest.split_whitespace().collect();
         match (word, words.as_slice()) {
             ("revision", [revision]) => self.revision = revision.parse()?,
             ("now", [time]) => {
-                let time = humantime::parse_rfc3339(time)?.duration_since(std::time::UNIX_EPOCH)?;
+                let time = duration::since_epoch(time).map_err(anyhow::Error::msg)?;
                 self.now_ms = u64::try_from(time.as_millis())?;
             }
             ("settings", [_, ..]) => self.rules = ImageRules::parse(rest).map_err(anyhow::Error::msg)?,
             ("manifest", [repository, digest, age @ ..]) => {
                 ensure!(age.len() <= 1, "only an age may follow the digest");
-                let age = age.first().map_or(Ok(Default::default()), |age| humantime::parse_duration(age))?;
+                let age = age
+                    .first()
+                    .map_or(Ok(Default::default()), |age| duration::parse(age))
+                    .map_err(anyhow::Error::msg)?;
                 let came_ms = self.now_ms.saturating_sub(u64::try_from(age.as_millis())?);
                 self.manifests.insert((repository.parse()?, digest.parse()?), came_ms);
             }

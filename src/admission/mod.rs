@@ -25,6 +25,7 @@ use flotilla_raft::Consensus;
 use parking_lot::Mutex;
 
 use crate::config::Config;
+use crate::documents::in_force::InForce;
 use crate::http::memory::Budget;
 use crate::http::readiness::Readiness;
 use crate::upstream::Fetcher;
@@ -62,8 +63,14 @@ fn own_names(config: &Config) -> Vec<String> {
 }
 
 impl Admission {
-    pub(crate) fn new(consensus: Consensus, config: Arc<Config>, readiness: Readiness, fetcher: Fetcher) -> Self {
-        let documents = state::Documents::new(config.admission.policies.is_some(), own_names(&config));
+    pub(crate) fn new(
+        consensus: Consensus,
+        in_force: InForce,
+        config: Arc<Config>,
+        readiness: Readiness,
+        fetcher: Fetcher,
+    ) -> Self {
+        let documents = state::Documents::new(in_force, config.admission.policies.is_some(), own_names(&config));
         Self {
             consensus,
             config,

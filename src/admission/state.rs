@@ -3,17 +3,19 @@
 
 use std::sync::Arc;
 
-use flotilla_raft::{DocumentName, Registry, RepositoryName, Tag};
+use flotilla_raft::{Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 
 use super::decide::Facts;
 use crate::documents::images::ImageRules;
-use crate::documents::policy::Policy;
+use crate::documents::in_force::{DocumentError, InForce};
+use crate::documents::policy::{Mode, Policy};
 
 /// The settings and policies, which are compiled again when they change. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Documents {
+    in_force: InForce,
     compiled: Arc<Mutex<Option<Compiled>>>,
     /// Whether this node was started with initial policies. If so, no decision is possible until there is a policy.
     are_expected: bool,
@@ -34,23 +36,23 @@ pub(crate) struct Compiled {
 pub(crate) enum NoDocuments {
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// A document that this release does not understand.
-    #[error("this release does not understand the document {name}: {reason}")]
-    NotUnderstood { name: DocumentName, reason: String },
+    #[error(transparent)]
+    Settings(#[from] DocumentError),
     #[error("the initial policies (admission.policies) are not in force yet")]
     NotYet,
 }
 
 impl Documents {
     /// `own_names` are names of this registry, besides those in the settings.
-    pub(crate) fn new(are_expected: bool, own_names: Vec<String>) -> Self {
-        Self { compiled: Arc::default(), are_expected, own_names: own_names.into() }
+    pub(crate) fn new(in_force: InForce, are_expected: bool, own_names: Vec<String>) -> Self {
+        Self { in_force, compiled: Arc::default(), are_expected, own_names: own_names.into() }
     }
 
     /// The documents that were in force at an applied revision.
     ///
     /// # Errors
-    /// The data is damaged, a document is not understood, or the initial policies are not in force yet.
+    /// The data is damaged, an enforced policy depends on unreadable settings, or the initial policies
+    /// are not in force yet.
     pub(crate) fn at(&self, registry: &Registry, revision: u64) -> Result<Compiled, NoDocuments> {
         let policies_changed = registry.kind_revision("policy")?;
         if policies_changed == 0 && self.are_expected {
@@ -61,19 +63,13 @@ impl Documents {
         if let Some(compiled) = known.filter(|compiled| compiled.changed == changed && changed <= revision) {
             return Ok(compiled);
         }
-        let (mut policies, mut rules) = (Vec::new(), ImageRules::default());
-        for name in registry.document_names()? {
-            let Some((began, version)) = registry.document_at(&name, revision)? else { continue };
-            let Some(text) = version.text else { continue };
-            let understood = match name.kind() {
-                "policy" => {
-                    Policy::parse(&text, began).map(|policy| policies.push(policy)).map_err(|error| error.to_string())
-                }
-                "settings" => ImageRules::parse(&text).map(|found| rules = found),
-                _ => Ok(()),
-            };
-            understood.map_err(|reason| NoDocuments::NotUnderstood { name, reason })?;
-        }
+        let policies = self.in_force.policies_at(registry, revision)?;
+        let mut rules = match self.in_force.settings_at(registry, revision) {
+            Err(DocumentError::Unreadable(_)) if policies.iter().all(|policy| policy.mode != Mode::Enforce) => {
+                ImageRules::default()
+            }
+            settings => ImageRules::of(&*settings?),
+        };
         rules.add_names(&self.own_names);
         let compiled = Compiled { changed, policies: Arc::new(policies), rules: Arc::new(rules) };
         if changed <= revision {

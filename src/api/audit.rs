@@ -2,7 +2,6 @@
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use clap::ValueEnum as _;
-use flotilla_raft::rules::glob;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -11,6 +10,7 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query;
 use crate::node::Node;
 use crate::timestamp::{now, rfc3339};
+use crate::values::{duration, patterns};
 
 /// Records of all nodes.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -74,14 +74,13 @@ pub(crate) async fn search(node: &Node, request: &HttpRequest) -> Result<Vec<Aud
     let parameter = |name| query(request, name).filter(|text| !text.is_empty()).map(|text| text.into_owned());
     let refused = |message: String| HttpError::bad_request(Code::Unsupported, message);
     // Times are compared as text.
-    let time =
-        |name| match parameter(name).map(|text| (humantime::parse_rfc3339(&text), humantime::parse_duration(&text))) {
-            None => Ok(None),
-            Some((Ok(time), _)) => Ok(Some(humantime::format_rfc3339_millis(time).to_string())),
-            Some((_, Ok(ago))) => Ok(Some(rfc3339(now().saturating_sub(ago).as_millis() as u64))),
-            _ => Err(refused(format!("{name} must be a time such as 2026-12-17T08:00:00Z, or a duration such as 1h"))),
-        };
-    let repository = parameter("repository").map(|pattern| glob(&pattern)).transpose();
+    let time = |name| match parameter(name).map(|text| (duration::since_epoch(&text), duration::parse(&text))) {
+        None => Ok(None),
+        Some((Ok(time), _)) => Ok(Some(rfc3339(time.as_millis() as u64))),
+        Some((_, Ok(ago))) => Ok(Some(rfc3339(now().saturating_sub(ago).as_millis() as u64))),
+        _ => Err(refused(format!("{name} must be a time such as 2026-12-17T08:00:00Z, or a duration such as 1h"))),
+    };
+    let repository = parameter("repository").map(|pattern| patterns::filter(&pattern)).transpose();
     let action = parameter("action").map(|name| Action::from_str(&name, false)).transpose();
     let wanted = AuditFilter {
         since: time("since")?.unwrap_or_default(),

@@ -2,9 +2,9 @@
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
-use actix_web::{HttpRequest, HttpResponse, delete, get, post, put, web};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{Command, DocumentCondition, DocumentName, DocumentVersion};
+use flotilla_raft::{Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -13,7 +13,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use super::propose;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
-use crate::documents::{self, CHANGE_MAX, Document, parse_all, parse_stored};
+use crate::documents::{self, CHANGE_MAX, Document, parse_stored};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -22,6 +22,7 @@ use crate::http::revision::{self, answer, at_revision};
 use crate::node::Node;
 use crate::oci::past;
 use crate::timestamp::rfc3339;
+use crate::values::text;
 
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
@@ -76,6 +77,9 @@ pub(crate) struct ChangedDocument {
     /// The revision of the version in force, or of the deletion.
     pub(crate) revision: u64,
     pub(crate) result: DocumentResult,
+    /// The parts of the document that have no effect for now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -120,7 +124,9 @@ async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<H
         ("if-match" = Option<String>, Header, description = "Only change the documents if each has this `ETag`"),
         ("if-none-match" = Option<String>, Header, description = "`*`: only if none of the documents exists"),
         ("restore" = Option<bool>, Query,
-            description = "The documents come from a backup: accept patterns that match nothing, as release 0.11 did"),
+            description = "The documents come from a backup: accept whatever an earlier release accepted"),
+        ("unchanged_since" = Option<u64>, Query,
+            description = "Only change the documents if none was applied or deleted after this revision"),
     ),
     request_body(
         content = String, content_type = "application/yaml",
@@ -142,17 +148,22 @@ async fn put_documents(
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await?;
     let memory = node.oci.memory_to_read(body.len()).await?;
-    let parse = if query(&request, "restore").is_some_and(|value| value == "true") { parse_stored } else { parse_all };
+    let is_restored = query(&request, "restore").is_some_and(|value| value == "true");
+    let since = query(&request, "unchanged_since").map(|text| text.parse()).transpose();
+    let unchanged_since = since.map_err(|_| refused("unchanged_since must be a revision"))?;
+    let is_form = request.content_type() == "application/x-www-form-urlencoded";
     let documents = blocking_http(move || {
         let _memory = memory;
-        let text = std::str::from_utf8(&body).map_err(|_| refused("the documents must be UTF-8"))?;
-        match parse(text).map_err(refused)? {
-            none if none.is_empty() => Err(refused("the body contains no document")),
+        let text = text::decode(&body).map_err(refused)?;
+        let is_flattened = is_form && !text.contains('\n') && !text.starts_with('{');
+        let advice = if is_flattened { "; `curl -d` removes line ends: use --data-binary" } else { "" };
+        match parse_stored(&text).map_err(|invalid| refused(format_args!("{invalid}{advice}")))? {
+            none if none.is_empty() => Err(refused(format_args!("the body contains no document{advice}"))),
             documents => Ok(documents),
         }
     })
     .await?;
-    put_all(&node, documents, expected).await.map(changed)
+    put_on_terms(&node, documents, Terms { expected, unchanged_since, is_restored }).await.map(changed)
 }
 
 /// Returns a document as it was written.
@@ -207,7 +218,7 @@ async fn delete_document(
 ) -> Result<HttpResponse, HttpError> {
     let (document, expected) = (name(path)?, revision::expected(&request)?);
     let revision = change(&node, documents::delete(document.clone(), expected.map(DocumentCondition::At))).await?;
-    Ok(changed(vec![ChangedDocument { document, revision, result: DocumentResult::Deleted }]))
+    Ok(changed(vec![ChangedDocument { document, revision, result: DocumentResult::Deleted, warnings: Vec::new() }]))
 }
 
 /// Lists the versions of a document, newest first.
@@ -286,36 +297,87 @@ pub(super) async fn put_all(
     documents: Vec<Document>,
     expected: Option<u64>,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
+    put_on_terms(node, documents, Terms { expected, ..Terms::default() }).await
+}
+
+/// What a request says about its documents.
+#[derive(Clone, Copy, Default)]
+struct Terms {
+    /// The revision that each must have.
+    expected: Option<u64>,
+    /// The revision after which none may have changed.
+    unchanged_since: Option<u64>,
+    /// Whether they come from a backup.
+    is_restored: bool,
+}
+
+async fn put_on_terms(node: &Node, documents: Vec<Document>, terms: Terms) -> Result<Vec<ChangedDocument>, HttpError> {
     node.consensus.read_barrier().await?;
-    let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
     let (mut changes, differing) = blocking_http(move || {
+        let defined = in_force.defined_with(&registry, &documents)?;
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
-        for document in documents {
-            let present = registry.document_at(&document.name, revision)?;
-            let (current, text) = present.map_or((0, None), |(began, version)| (began, version.text));
-            // Earlier releases did not tell apply about the rules for retention.
-            let is_complete = document.name.kind() != "retention" || registry.has_space_rules()?;
-            let is_same = is_complete
-                && text.as_ref() == Some(&document.text)
-                && expected.is_none_or(|expected| expected == current);
-            let result = match text {
-                _ if is_same => DocumentResult::Unchanged,
-                Some(_) => DocumentResult::Changed,
-                None => DocumentResult::Created,
-            };
-            changes.push(ChangedDocument { document: document.name.clone(), revision: current, result });
-            differing.extend((!is_same).then_some(document));
+        for mut document in documents {
+            let flaw = document
+                .flaw
+                .take()
+                .or_else(|| Some(format!("{}: {}", document.name, defined.flaw(&document.references)?)));
+            match &flaw {
+                // The nodes have had this text before, so none is too old for it.
+                _ if was_in_force(&registry, &document)? => document.level = 0,
+                Some(flaw) if !terms.is_restored => return Err(refused(flaw)),
+                _ => {}
+            }
+            let (revision, result) = compare(&registry, &document, terms)?;
+            let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names)).collect();
+            changes.push(ChangedDocument { document: document.name.clone(), revision, result, warnings });
+            differing.extend((result != DocumentResult::Unchanged).then_some(document));
         }
-        Ok::<_, StorageError>((changes, differing))
+        Ok::<_, HttpError>((changes, differing))
     })
     .await?;
-    if let Some(level) = differing.iter().map(|document| document.level).max() {
-        super::require_level(node, level).await?;
-        let revision = change(node, documents::put(differing, expected.map(DocumentCondition::At))).await?;
-        let differing = changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged);
-        differing.for_each(|change| change.revision = revision);
-    }
+    let Some(level) = differing.iter().map(|document| document.level).max() else { return Ok(changes) };
+    super::require_level(node, level).await?;
+    let made: Vec<_> = changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged).collect();
+    let condition = match (terms.expected, terms.unchanged_since, made.as_slice()) {
+        (Some(expected), ..) => Some(DocumentCondition::At(expected)),
+        (_, Some(_), [only]) => Some(DocumentCondition::At(only.revision)),
+        // Below that level, a change since `compare` goes unnoticed.
+        (_, since, _) => since.filter(|_| node.consensus.level() >= 5).map(DocumentCondition::UnchangedSince),
+    };
+    let revision = change(node, documents::put(differing, condition)).await?;
+    made.into_iter().for_each(|change| change.revision = revision);
     Ok(changes)
+}
+
+/// The revision of the version in force, 0 for none, and what applying the document would do. Blocks.
+fn compare(registry: &Registry, document: &Document, terms: Terms) -> Result<(u64, DocumentResult), HttpError> {
+    let name = &document.name;
+    let (last_change, text) =
+        registry.document_version(name, None)?.map_or((0, None), |(began, version)| (began, version.text));
+    let current = if text.is_some() { last_change } else { 0 };
+    // Earlier releases did not tell apply about the rules for retention.
+    let is_complete = name.kind() != "retention" || registry.has_space_rules()?;
+    if is_complete && text.as_ref() == Some(&document.text) && terms.expected.is_none_or(|expected| expected == current)
+    {
+        return Ok((current, DocumentResult::Unchanged));
+    }
+    if terms.unchanged_since.is_some_and(|since| last_change > since) {
+        return Err(Refusal::DocumentChanged { name: name.clone(), current }.into());
+    }
+    Ok((current, if text.is_some() { DocumentResult::Changed } else { DocumentResult::Created }))
+}
+
+/// Whether the history of a document has this text. Blocks.
+fn was_in_force(registry: &Registry, document: &Document) -> Result<bool, StorageError> {
+    let mut before = None;
+    while let Some((revision, version)) = registry.document_version(&document.name, before)? {
+        if version.text.is_some_and(|text| document.repeats(&text)) {
+            return Ok(true);
+        }
+        before = Some(revision);
+    }
+    Ok(false)
 }
 
 fn changed(changes: Vec<ChangedDocument>) -> HttpResponse {

@@ -11,7 +11,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::{ChangedDocument, DocumentRollback, ROLLBACK_MAX, change, put_all, refused, text_at, unknown};
 use crate::documents::policy::Policy;
-use crate::documents::{self, CHANGE_MAX, join, parse_all, parse_stored, split, yaml};
+use crate::documents::{self, CHANGE_MAX, join, parse_stored, split, yaml};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
 use crate::http::decimal;
@@ -109,7 +109,7 @@ async fn put_policy(
     let body = text(&node, &request, payload).await?;
     let document = blocking_http(move || {
         let document = with_kind(&body);
-        match parse_all(&document).map_err(refused)?.as_slice() {
+        match parse_stored(&document).map_err(refused)?.as_slice() {
             [policy] if policy.name == name => Ok(document),
             [policy] => Err(refused(format_args!("this is {}, not {name}", policy.name))),
             _ => Err(refused("send one policy")),
@@ -173,7 +173,7 @@ async fn roll_policy_back(
 async fn text(node: &Node, request: &HttpRequest, payload: web::Payload) -> Result<String, HttpError> {
     let mut memory = node.oci.bodies.share();
     let body = read_body(request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await?;
-    String::from_utf8(body.into()).map_err(|_| refused("the document must be UTF-8"))
+    crate::values::text::decode(&body).map_err(refused)
 }
 
 /// Applies a document with its `kind`.
@@ -182,7 +182,7 @@ async fn put(node: &Node, request: &HttpRequest, document: String) -> Result<Htt
     let memory = node.oci.memory_to_read(document.len()).await?;
     let documents = blocking_http(move || {
         let _memory = memory;
-        parse_all(&document).map_err(refused)
+        parse_stored(&document).map_err(refused)
     })
     .await?;
     Ok(done(revision_of(&put_all(node, documents, expected).await?)))
@@ -207,7 +207,8 @@ fn policy(name: &str) -> Result<DocumentName, HttpError> {
 pub(crate) fn with_kind(policies: &str) -> String {
     let policies = split(policies).into_iter().map(|(_, policy)| {
         let has_kind = yaml::<Map<String, Value>>(&policy).is_ok_and(|policy| policy.contains_key("kind"));
-        match policy.trim_start().strip_prefix('{') {
+        let content: String = policy.split_inclusive('\n').skip_while(|line| line.starts_with(['#', '\n'])).collect();
+        match content.trim_start().strip_prefix('{') {
             _ if has_kind => policy,
             Some(rest) => format!("{JSON_KIND}{rest}"),
             None => format!("{KIND}{policy}"),
@@ -229,7 +230,8 @@ fn former_settings(text: &str) -> Result<Map<String, Value>, HttpError> {
     let mut settings: Map<String, Value> = yaml(text).map_err(refused)?;
     settings.remove("kind");
     translate(&mut settings, |object, seconds, current| {
-        let Some(time) = object.get(current).and_then(|time| humantime::parse_duration(time.as_str()?).ok()) else {
+        let Some(time) = object.get(current).and_then(|time| crate::values::duration::parse(time.as_str()?).ok())
+        else {
             return;
         };
         object.remove(current);
@@ -269,6 +271,7 @@ fn translate(settings: &mut Map<String, Value>, one: impl Fn(&mut Map<String, Va
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::documents::parse_all;
 
     #[test]
     fn settings_are_the_same_after_they_were_read_and_sent_back() {

@@ -7,7 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_raft::rules::{GlobMatcher, glob};
+use flotilla_raft::rules::GlobMatcher;
 use flotilla_raft::{ManifestRecord, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,7 @@ use crate::node::Node;
 use crate::oci::extract::encoded;
 use crate::oci::{manifests, past};
 use crate::timestamp::rfc3339;
+use crate::values::patterns;
 
 /// The maximum number of tags and manifests on a page.
 const ROWS_MAX: usize = 1000;
@@ -170,9 +171,10 @@ struct Rows {
 )]
 #[get("/api/v1/images")]
 pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let pattern = query(&request, "repository").unwrap_or("**".into()).into_owned();
-    let wanted =
-        glob(&pattern).map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
+    let pattern = query(&request, "repository").unwrap_or("**".into());
+    let pattern = crate::values::text::bare(&pattern).to_owned();
+    let wanted = patterns::filter(&pattern)
+        .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let after = query(&request, "after").map(|text| text.parse()).transpose()?;
     let only_tags = query(&request, "manifests").is_some_and(|wanted| wanted == "false");
     let freshness = node.catch_up().await?;

@@ -16,14 +16,14 @@ use serde_json::json;
 
 use super::api::{self, Node, Query};
 use super::documents::texts;
-use super::input;
 use super::output::{complain, say, table};
-use super::password;
+use super::password::ask;
 use crate::access::ADMINS;
 use crate::access::passwords::hashed;
 use crate::access::token::new_robot_token;
 use crate::documents::account::{Robot, RobotToken, TOKENS_MAX, User, is_name};
 use crate::timestamp::{now, rfc3339};
+use crate::values::{password, text};
 
 /// The shortest password that can be set, in bytes (NIST SP 800-63B).
 const PASSWORD_MIN: usize = 8;
@@ -136,7 +136,7 @@ struct Lifetime {
 
 fn lifetime(text: &str) -> Result<Duration, &'static str> {
     let years = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-    let duration = humantime::parse_duration(text).ok().filter(|duration| *duration <= years);
+    let duration = crate::cli::input::duration(text).ok().filter(|duration| *duration <= years);
     duration.ok_or("expected a duration such as 90d, at most ten years")
 }
 
@@ -175,8 +175,10 @@ impl NewPassword {
     /// A password and its hash.
     fn read(&self) -> anyhow::Result<(String, String)> {
         let password = match self.password_stdin {
-            true if std::io::stdin().is_terminal() => password::ask("New password")?,
-            true => input::read_document("-".as_ref())?.trim_end_matches(['\r', '\n']).to_owned(),
+            true if std::io::stdin().is_terminal() => {
+                password::parse(&ask("New password")?).map_err(anyhow::Error::msg)?
+            }
+            true => password::parse(&text::read_stdin()?).map_err(anyhow::Error::msg)?,
             false => URL_SAFE_NO_PAD.encode(rand::random::<[u8; 15]>()),
         };
         ensure!(password.len() >= PASSWORD_MIN, "the password must have at least {PASSWORD_MIN} characters");

@@ -22,9 +22,10 @@ use super::output::{complain, say};
 use super::password::UserOption;
 use crate::access::token::operator_proof;
 use crate::http::guard::{FLOTILLA_CLUSTER, FLOTILLA_NOT_READY};
-use crate::pem::{self, Pem};
 use crate::secret;
 use crate::timestamp::now;
+use crate::values::pem::{self, Pem};
+use crate::values::{path, url};
 
 /// Time limit for requests that only read.
 const LIMIT: Duration = Duration::from_secs(15);
@@ -49,7 +50,7 @@ pub(super) struct Node {
     /// URLs of one or more nodes, separated by commas; the first one that answers is used. Default: port 5000 of this
     /// machine
     // Not a default value of clap, which would show the option as required in its errors.
-    #[arg(long = "url", env = "FLOTILLA_URL", value_name = "URL,…", value_delimiter = ',', value_parser = url)]
+    #[arg(long = "url", env = "FLOTILLA_URL", value_name = "URL,…", value_delimiter = ',', value_parser = listed_url)]
     #[arg(help_heading = HEADING)]
     urls: Vec<Url>,
 
@@ -60,13 +61,13 @@ pub(super) struct Node {
 
     /// File with the cluster secret, to act as an administrator; default: cluster.secret in the data directory
     #[arg(long, env = "FLOTILLA_SECRET_FILE", value_name = "FILE")]
-    #[arg(help_heading = HEADING)]
+    #[arg(help_heading = HEADING, value_parser = path::option())]
     secret_file: Option<PathBuf>,
 
     /// Certificate authority of the nodes (PEM), in addition to those of this machine; default: the one in the cluster
     /// secret, if this machine has it
     #[arg(long, env = "FLOTILLA_CA", value_name = "FILE")]
-    #[arg(help_heading = HEADING)]
+    #[arg(help_heading = HEADING, value_parser = path::option())]
     node_ca: Option<PathBuf>,
 
     #[arg(skip)]
@@ -91,9 +92,9 @@ struct Learned {
 /// Where `flotilla serve` stores the cluster secret by default.
 pub(super) const SECRET_FILE: &str = "data/cluster.secret";
 
-fn url(text: &str) -> Result<Url, &'static str> {
-    let is_http = |url: &Url| matches!(url.scheme(), "http" | "https") && url.has_host();
-    text.parse().ok().filter(is_http).ok_or("expected a URL such as http://127.0.0.1:5000")
+/// Quotes around the whole list stay on its first and last element when clap splits it.
+fn listed_url(text: &str) -> Result<Url, String> {
+    url::parse(&text.replace(['"', '\''], ""))
 }
 
 /// The nodes to send a request to, and the output format.

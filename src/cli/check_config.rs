@@ -17,8 +17,8 @@ use crate::secret::ClusterSecret;
 
 /// Check a configuration and print it as TOML, with the source of each value.
 ///
-/// Takes the same options as `serve`, and also checks the files that they refer to. Exit status: 0 if a node would
-/// start with this configuration, 2 if not.
+/// Takes the same options as `serve`, and also checks the files that they refer to. Exit status: 2 if a node would
+/// not start with this configuration, or if a value cannot do what it says; otherwise 0.
 #[derive(Debug, clap::Args)]
 pub(super) struct CheckConfig {
     #[command(flatten)]
@@ -36,14 +36,19 @@ impl CheckConfig {
         for (key, problem) in &problems {
             complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));
         }
+        loaded.config.flaws.iter().for_each(complain);
         if loaded.config.is_left_out() {
             complain(format_args!("warning: peers ({}): {LEFT_OUT}", loaded.origin("peers")));
         }
-        Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(input::EXIT_USAGE) })
+        Ok(if problems.is_empty() && loaded.config.flaws.is_empty() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::from(input::EXIT_USAGE)
+        })
     }
 }
 
-/// Problems with the files that the settings refer to. `serve` would refuse them, too.
+/// Problems with the files that the settings refer to.
 fn problems(config: &Config) -> Vec<(&'static str, anyhow::Error)> {
     let checks = [
         ("data_dir", check_data_dir(&config.data_dir)),
@@ -57,14 +62,7 @@ fn problems(config: &Config) -> Vec<(&'static str, anyhow::Error)> {
             "tls.cert",
             config.tls.files().map_or(Ok(()), |tls| PortCertificate::load(CertificateSource::Files(tls)).map(drop)),
         ),
-        (
-            "admission.policies",
-            config
-                .admission
-                .policies
-                .as_deref()
-                .map_or(Ok(()), |path| documents::initial_policies::read(path).map(drop)),
-        ),
+        ("admission.policies", config.admission.policies.as_deref().map_or(Ok(()), check_policies)),
     ];
     checks.into_iter().filter_map(|(key, checked)| Some((key, checked.err()?))).collect()
 }
@@ -81,6 +79,11 @@ fn check_data_dir(dir: &Path) -> anyhow::Result<()> {
     }
     data_dir::inspect(dir)?;
     Ok(())
+}
+
+fn check_policies(path: &Path) -> anyhow::Result<()> {
+    let flaw = documents::initial_policies::read(path)?.into_iter().find_map(|policy| policy.flaw);
+    flaw.map_or(Ok(()), |flaw| Err(anyhow::Error::msg(flaw)))
 }
 
 fn readable(file: &Path) -> anyhow::Result<()> {

@@ -149,6 +149,7 @@ pub(super) struct Resize {
 
     /// Kubeconfig file for the API server; default: the ServiceAccount of this pod
     #[arg(long, value_name = "FILE", env = "FLOTILLA_KUBECONFIG")]
+    #[arg(value_parser = crate::values::path::option())]
     kubeconfig: Option<PathBuf>,
 
     #[command(flatten)]

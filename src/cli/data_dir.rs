@@ -14,6 +14,7 @@ use crate::cluster::recovery::StartRequest;
 pub(super) struct AtNextStart {
     /// The data directory of the node
     #[arg(long, value_name = "DIR", env = "FLOTILLA_DATA_DIR", default_value = "data")]
+    #[arg(value_parser = crate::values::path::option())]
     data_dir: PathBuf,
 
     /// Go ahead. Without this flag, the command only says what would happen

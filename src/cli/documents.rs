@@ -1,22 +1,20 @@
-//! `flotilla apply`, `get`, `history`, `rollback` and `delete`: documents of all kinds.
+//! `flotilla get`, `history`, `rollback` and `delete`: documents of all kinds.
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use flotilla_raft::{DocumentName, InvalidName};
 use reqwest::{Method, RequestBuilder};
 
 use super::api::{self, Node};
 use super::input;
-use super::output::{say, table};
+use super::output::{complain, say, table};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
-use crate::documents::{join, parse_all, read};
+use crate::documents::join;
 
 /// The commands for documents of any kind.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum DocumentsCommand {
-    Apply(Apply),
     Get(Get),
     History(History),
     Rollback(Rollback),
@@ -26,7 +24,6 @@ pub(super) enum DocumentsCommand {
 impl DocumentsCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Self::Apply(apply) => apply.run()?,
             Self::Get(get) => get.run()?,
             Self::History(history) => history.run()?,
             Self::Rollback(rollback) => rollback.run()?,
@@ -34,29 +31,6 @@ impl DocumentsCommand {
         }
         Ok(ExitCode::SUCCESS)
     }
-}
-
-/// Apply documents from files: all of them or none. They are settings, policies, access
-/// rules, retention rules with quotas, issuers and accounts.
-///
-/// Other documents do not change.
-#[derive(Debug, clap::Args)]
-pub(super) struct Apply {
-    /// A YAML or JSON file, a directory of such files (without subdirectories), or - for standard input. `---`
-    /// separates several documents in a file
-    #[arg(short, long, value_name = "PATH")]
-    file: PathBuf,
-
-    /// Only check the documents, without contacting a node
-    #[arg(long)]
-    dry_run: bool,
-
-    /// Only apply them if each document still has this revision
-    #[arg(long, value_name = "REVISION", value_parser = input::revision)]
-    if_match: Option<u64>,
-
-    #[command(flatten)]
-    node: Node,
 }
 
 /// Print documents as they were written.
@@ -118,31 +92,11 @@ fn document(text: &str) -> Result<DocumentName, String> {
     }
 }
 
-impl Apply {
-    fn run(self) -> anyhow::Result<()> {
-        // The node checks them again, but only this check can name the file in its errors.
-        let documents = match self.file.as_os_str() == "-" {
-            true => parse_all(&input::read_document(&self.file)?).context("standard input")?,
-            false => read(&self.file)?,
-        };
-        ensure!(!documents.is_empty(), "there is no document on standard input");
-        if self.dry_run {
-            documents.iter().for_each(|document| say(format_args!("{} is valid", document.name)));
-            return Ok(());
-        }
-        let body = join(documents.into_iter().map(|document| document.text));
-        let fill = |request: RequestBuilder| match self.if_match {
-            Some(revision) => request.body(body).header("if-match", format!("\"{revision}\"")),
-            None => request.body(body),
-        };
-        api::run(change(&self.node, Method::PUT, "/api/v1/documents", fill))
-    }
-}
-
 impl Get {
     fn run(self) -> anyhow::Result<()> {
-        let texts = api::run(texts(&self.node, self.what.as_deref(), self.revision))?;
-        if texts.is_empty() && self.what.as_deref().is_some_and(|what| what.starts_with("settings")) {
+        let what = self.what.as_deref().map(|what| what.trim_end_matches('/'));
+        let texts = api::run(texts(&self.node, what, self.revision))?;
+        if texts.is_empty() && matches!(what, Some("settings" | "settings/default")) {
             say("# No settings have been applied: the defaults are in force.\nkind: settings");
             return Ok(());
         }
@@ -163,11 +117,15 @@ pub(super) async fn texts(node: &Node, what: Option<&str>, revision: Option<u64>
     let mut texts = Vec::new();
     for document in versions.into_iter().map(|version| version.document) {
         if what.is_none_or(|what| what == document.kind() || what == document.as_str()) {
-            let path = format!("/api/v1/documents/{document}?revision={revision}");
-            texts.push(node.send(Method::GET, &path, |request| request).await?.text().await?);
+            texts.push(text_at(node, &document, revision).await?);
         }
     }
     Ok(texts)
+}
+
+pub(super) async fn text_at(node: &Node, document: &DocumentName, revision: u64) -> anyhow::Result<String> {
+    let path = format!("/api/v1/documents/{document}?revision={revision}");
+    Ok(node.send(Method::GET, &path, |request| request).await?.text().await?)
 }
 
 impl History {
@@ -201,14 +159,17 @@ impl Delete {
 }
 
 /// Sends a change and prints the result for each document.
-async fn change(
+pub(super) async fn change(
     node: &Node,
     method: Method,
     path: &str,
     fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
 ) -> anyhow::Result<()> {
     let DocumentChanges { changes } = node.send(method, path, fill).await?.json().await?;
-    for ChangedDocument { document, revision, result } in changes {
+    for ChangedDocument { document, revision, result, warnings } in changes {
+        warnings.iter().for_each(|warning| {
+            complain(format_args!("warning: {document}: {}", warning.trim_start_matches(&format!("{document}: "))))
+        });
         let result = match result {
             DocumentResult::Created => "created",
             DocumentResult::Changed => "changed",

@@ -15,7 +15,7 @@ use super::output::{say, table};
 use crate::api::documents::DocumentChanges;
 use crate::api::former::with_kind;
 use crate::api::status::ClusterStatus;
-use crate::documents::parse_all;
+use crate::documents::parse_stored;
 use crate::health::members::NodeStatus;
 
 /// Print and replace the settings; today: `flotilla get settings` and `flotilla apply`
@@ -194,7 +194,7 @@ async fn print(node: &Node, path: &str) -> anyhow::Result<()> {
 
 async fn apply(file: &Path, node: &Node) -> anyhow::Result<()> {
     let policies = with_kind(&input::read_document(file)?);
-    let checked = parse_all(&policies).with_context(|| file.display().to_string())?;
+    let checked = parse_stored(&policies).with_context(|| file.display().to_string())?;
     let others = checked.iter().find(|document| document.name.kind() != "policy");
     anyhow::ensure!(!checked.is_empty() && others.is_none(), "{} must contain policies only", file.display());
     let done = node.send(Method::PUT, "/api/v1/documents", |request| request.body(policies)).await?;

@@ -22,6 +22,7 @@ use crate::{lifecycle, node_id};
 pub(super) struct Fsck {
     /// The data directory of the node
     #[arg(long, value_name = "DIR", env = "FLOTILLA_DATA_DIR", default_value = "data")]
+    #[arg(value_parser = crate::values::path::option())]
     data_dir: PathBuf,
 
     /// Move damaged blobs to `damaged/`. When the node starts, it copies them from other nodes

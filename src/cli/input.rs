@@ -1,14 +1,12 @@
 //! What several commands read: the configuration, files, and the values of options.
 
-use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
-
 use super::output::complain;
 use crate::config::{Flags, Loaded};
+use crate::values;
 
 /// Exit status for invalid arguments or configuration, as in clap.
 pub(super) const EXIT_USAGE: u8 = 2;
@@ -23,19 +21,14 @@ pub(super) fn load(flags: &Flags) -> Result<Loaded, ExitCode> {
 
 /// Reads a text file, or standard input for `-`.
 pub(super) fn read_document(file: &Path) -> anyhow::Result<String> {
-    let text = match file.as_os_str() == "-" {
-        true => {
-            let mut text = String::new();
-            std::io::stdin().read_to_string(&mut text).map(|_| text)
-        }
-        false => std::fs::read_to_string(file),
-    };
-    text.with_context(|| format!("cannot read {}", file.display()))
+    if file.as_os_str() == "-" { values::text::read_stdin() } else { values::text::read(file) }
 }
 
-/// Parses a duration.
-pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 1h")
+/// Parses a duration in an option. Scripts may rely on what a document would refuse, so that is only a warning.
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    let duration = values::duration::parse(text)?;
+    values::duration::check(text).unwrap_or_else(|reason| complain(format_args!("warning: {text}: {reason}")));
+    Ok(duration)
 }
 
 /// Parses a revision.

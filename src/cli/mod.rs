@@ -6,6 +6,7 @@
 mod access;
 mod account;
 mod api;
+mod apply;
 mod archive;
 mod audit;
 mod check_config;
@@ -42,7 +43,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::input::EXIT_USAGE;
 use self::output::complain;
-use crate::pem;
+use crate::values::pem;
 
 /// A highly available OCI registry.
 #[derive(Debug, Parser)]
@@ -60,6 +61,7 @@ enum Command {
     Ca(secret::Ca),
     CheckConfig(check_config::CheckConfig),
     Dev(dev::Dev),
+    Apply(apply::Apply),
     #[command(flatten)]
     Documents(documents::DocumentsCommand),
     #[command(subcommand)]
@@ -116,6 +118,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Ca(ca) => ca.run(),
         Command::CheckConfig(check_config) => check_config.run(),
         Command::Dev(dev) => dev.run(),
+        Command::Apply(apply) => apply.run().map(|()| ExitCode::SUCCESS),
         Command::Documents(documents) => documents.run(),
         Command::Cluster(cluster) => cluster.run(),
         Command::Status(status) => status.run(),

@@ -9,6 +9,8 @@ use anyhow::{Context as _, ensure};
 use clap::ArgMatches;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
+use crate::values::{password, text};
+
 /// `NAME:PASSWORD`, or a name whose password is asked for. No message repeats it, because a name alone may be a token.
 #[derive(Clone)]
 pub(super) struct UserOption {
@@ -26,9 +28,9 @@ impl UserOption {
 
 impl From<&str> for UserOption {
     fn from(text: &str) -> Self {
-        match text.split_once(':') {
+        match password::login(text).and_then(|login| login.split_once(':')) {
             Some((name, password)) => Self { name: name.to_owned(), password: Arc::new(password.to_owned().into()) },
-            None => Self { name: text.to_owned(), password: Arc::default() },
+            None => Self { name: text::bare(text).to_owned(), password: Arc::default() },
         }
     }
 }

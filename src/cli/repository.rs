@@ -11,6 +11,7 @@ use reqwest::Method;
 use super::api::{self, Query};
 use super::output::table;
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
+use crate::values::name;
 
 /// List repositories with their sizes, and delete them
 #[derive(Debug, clap::Subcommand)]
@@ -37,6 +38,7 @@ pub(super) struct List {
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
     /// The repository
+    #[arg(value_parser = name::repository)]
     repository: RepositoryName,
 
     /// Do not ask for confirmation

@@ -23,7 +23,7 @@ pub(super) enum SecretCommand {
 pub(super) struct New {
     /// DNS name that clients use for the registry. The authority can issue certificates for it and all names below it.
     /// `localhost`, `svc` and IP addresses are always included. May be repeated
-    #[arg(long = "name", value_name = "NAME", value_parser = dns_name)]
+    #[arg(long = "name", value_name = "NAME", value_parser = crate::values::name::dns)]
     names: Vec<String>,
 }
 
@@ -32,6 +32,7 @@ pub(super) struct New {
 pub(super) struct Ca {
     /// File with the cluster secret
     #[arg(long, value_name = "FILE", env = "FLOTILLA_SECRET_FILE", default_value = SECRET_FILE)]
+    #[arg(value_parser = crate::values::path::option())]
     secret_file: PathBuf,
 }
 
@@ -48,11 +49,4 @@ impl Ca {
         say(secret::read(&self.secret_file)?.authority);
         Ok(ExitCode::SUCCESS)
     }
-}
-
-fn dns_name(text: &str) -> Result<String, String> {
-    let is_name = rustls::pki_types::DnsName::try_from(text).is_ok();
-    is_name
-        .then(|| text.to_ascii_lowercase())
-        .ok_or_else(|| "must be a DNS name such as registry.example.com".to_owned())
 }

@@ -14,6 +14,7 @@ use super::input;
 use super::output::{say, table};
 use crate::api::tags::{Rollback as RollbackTo, RolledBack, TagHistory};
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
+use crate::values::name;
 
 /// List tags, show their history, and change them
 #[derive(Debug, clap::Subcommand)]
@@ -29,6 +30,7 @@ pub(super) enum TagCommand {
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
     /// The repository
+    #[arg(value_parser = name::repository)]
     repository: RepositoryName,
 
     #[command(flatten)]
@@ -105,7 +107,7 @@ impl FromStr for TagName {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (repository, tag) = text.rsplit_once(':').ok_or("must have the form repository:tag")?;
-        let repository = repository.parse().map_err(|error| format!("repository: {error}"))?;
+        let repository = name::repository(repository).map_err(|error| format!("repository: {error}"))?;
         Ok(Self { repository, tag: tag.parse().map_err(|error| format!("tag: {error}"))? })
     }
 }
@@ -157,11 +159,20 @@ impl List {
     async fn run(self) -> anyhow::Result<()> {
         let mut next = Some(format!("/v2/{}/tags/list?stored=true", self.repository));
         while let Some(path) = next {
-            let (page, after): (TagPage, _) = self.node.get(&path).await?;
+            let (page, after): (TagPage, _) =
+                self.node.get(&path).await.map_err(|error| with_advice(error, &self.repository))?;
             page.tags.into_iter().for_each(say);
             next = after;
         }
         Ok(())
+    }
+}
+
+/// A name that begins with a registry is valid, so the mistake only shows when the repository does not exist.
+fn with_advice(error: anyhow::Error, repository: &RepositoryName) -> anyhow::Error {
+    match name::without_registry(repository.as_str()).filter(|_| error.to_string().contains("NAME_UNKNOWN")) {
+        Some(advice) => anyhow::anyhow!("{error}; {advice}"),
+        None => error,
     }
 }
 

@@ -7,13 +7,14 @@ use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use clap::builder::{PossibleValue, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use clap::{Args, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
-use super::Config;
-use crate::pem;
+use super::{Config, reading};
+use crate::values::{path, pem, syntax, text};
 
 const PREFIX: &str = "FLOTILLA_";
 
@@ -53,7 +54,7 @@ impl fmt::Display for Origin {
 }
 
 /// Why a configuration was refused: the key, the source of its value, and the reason.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{key} ({origin}): {reason}")]
 pub(crate) struct Refused {
     /// The setting, such as `raft.heartbeat`, or a problem of the whole file.
@@ -93,16 +94,36 @@ impl Args for Flags {
             .long("config")
             .value_name("FILE")
             .env("FLOTILLA_CONFIG")
-            .value_parser(clap::value_parser!(PathBuf))
+            .value_parser(path::option())
             .help(
                 "TOML file with these settings. Environment variables (FLOTILLA_RAFT_KEEP for --raft-keep) and flags \
                  override it",
             );
-        optional(Config::augment_args(command.arg(file)))
+        let keys = Config::keys();
+        optional(Config::augment_args(command.arg(file))).mut_args(|argument| {
+            let unparsed = Unparsed(argument.get_possible_values());
+            if keys.iter().any(|key| argument.get_id() == key) { argument.value_parser(unparsed) } else { argument }
+        })
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
         Self::augment_args(command)
+    }
+}
+
+/// Leaves the value of a flag to [`merge`], and keeps its choices for the help text.
+#[derive(Clone)]
+struct Unparsed(Vec<PossibleValue>);
+
+impl TypedValueParser for Unparsed {
+    type Value = ();
+
+    fn parse_ref(&self, _: &clap::Command, _: Option<&clap::Arg>, _: &OsStr) -> Result<(), clap::Error> {
+        Ok(())
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(self.0.iter().cloned()))
     }
 }
 
@@ -125,7 +146,14 @@ impl FromArgMatches for Flags {
 
 /// The values that were given. Each has been accepted by its parser.
 #[derive(Debug, Default)]
-pub(super) struct Given(BTreeMap<String, (String, Origin)>);
+pub(super) struct Given(BTreeMap<String, GivenValue>);
+
+#[derive(Debug)]
+struct GivenValue {
+    value: String,
+    origin: Origin,
+    flaw: Option<String>,
+}
 
 impl Given {
     pub(super) fn has(&self, key: &str) -> bool {
@@ -133,15 +161,22 @@ impl Given {
     }
 
     pub(super) fn origin(&self, key: &str) -> Origin {
-        self.0.get(key).map_or(Origin::Default, |(_, origin)| origin.clone())
+        self.0.get(key).map_or(Origin::Default, |given| given.origin.clone())
+    }
+
+    pub(super) fn flaws(&self) -> Vec<Refused> {
+        self.0
+            .iter()
+            .filter_map(|(key, given)| Some(Refused::new(key, given.origin.clone(), given.flaw.as_ref()?)))
+            .collect()
     }
 
     pub(super) fn origins(self) -> BTreeMap<String, Origin> {
-        self.0.into_iter().map(|(key, (_, origin))| (key, origin)).collect()
+        self.0.into_iter().map(|(key, given)| (key, given.origin)).collect()
     }
 
     pub(super) fn insert(&mut self, key: String, value: String, origin: Origin) {
-        self.0.insert(key, (value, origin));
+        self.0.insert(key, GivenValue { value, origin, flaw: None });
     }
 
     fn insert_checked(&mut self, key: String, value: String, origin: Origin) -> Result<(), Refused> {
@@ -149,8 +184,13 @@ impl Given {
         if pem::is_secret(&value) {
             return Err(Refused::new(key, origin, "expected the path of a file, but this is the content of one"));
         }
-        match command().try_get_matches_from(flag(&key, &value)) {
-            Ok(_) => self.insert(key, value, origin),
+        let command = command();
+        let setting = command.get_arguments().find(|setting| setting.get_id() == &key).expect("the key is known");
+        let (value, checked) = reading::read(setting, &value);
+        match command.try_get_matches_from(flag(&key, &value)) {
+            // As from `${NAMES:-}`. A certificate for no name would be of no use.
+            Ok(_) if key == "tls.names" && value.is_empty() => {}
+            Ok(_) => drop(self.0.insert(key, GivenValue { value, origin, flaw: checked.err() })),
             Err(error) => {
                 return Err(Refused::new(key, origin, format!("{value:?}: {}", reason(&error))));
             }
@@ -179,7 +219,7 @@ pub(super) fn merge(
 
 /// Parses all values together. This cannot fail, because each was parsed on its own before.
 pub(super) fn parse(given: &Given) -> clap::ArgMatches {
-    let flags = given.0.iter().flat_map(|(key, (value, _))| flag(key, value));
+    let flags = given.0.iter().flat_map(|(key, given)| flag(key, &given.value));
     command().try_get_matches_from(flags).expect("each value was checked when it was read")
 }
 
@@ -256,12 +296,13 @@ fn is_service_link(name: &str) -> bool {
 
 fn read_file(path: &Path, given: &mut Given) -> Result<(), Refused> {
     let at = |line| Origin::File(path.to_owned(), line);
-    let content = std::fs::read_to_string(path)
-        .map_err(|error| Refused::new("cannot read the file", at(None), error.to_string()))?;
+    let content = text::read(path)
+        .map_err(|error| Refused::new("cannot read the file", at(None), error.root_cause().to_string()))?;
     let line = |offset: usize| content.as_bytes().iter().take(offset).filter(|byte| **byte == b'\n').count() + 1;
     let document = DeTable::parse(&content).map_err(|error| {
         let line = error.span().map(|span| line(span.start));
-        Refused::new("invalid TOML", at(line), error.message())
+        let text = line.and_then(|line| content.lines().nth(line - 1)).unwrap_or_default();
+        Refused::new("invalid TOML", at(line), syntax::toml_cause(error.message(), text))
     })?;
     let known = Config::keys();
     for (name, value) in document.get_ref() {
@@ -290,7 +331,17 @@ fn insert_from_file(
     given: &mut Given,
 ) -> Result<(), Refused> {
     if !known.contains(&key) {
-        return Err(Refused::new(key, origin, "unknown setting; see `flotilla serve --help`"));
+        let name = key.rsplit('.').next().unwrap_or_default();
+        let reason = match known
+            .iter()
+            .find(|known| known.rsplit('.').next() == Some(name))
+            .map(|known| known.split_once('.'))
+        {
+            Some(None) => format!("`{name}` belongs above the first section"),
+            Some(Some((section, _))) => format!("`{name}` belongs in the section [{section}]"),
+            None => "unknown setting; see `flotilla serve --help`".to_owned(),
+        };
+        return Err(Refused::new(key, origin, reason));
     }
     let plain = match value {
         DeValue::Boolean(value) if BOOLEANS.contains(&key.as_str()) => Some(value.to_string()),

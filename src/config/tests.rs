@@ -93,7 +93,7 @@ fn an_unknown_name_is_refused_in_file_and_environment() {
 fn a_bad_value_is_refused_with_key_source_and_reason() {
     assert_eq!(
         refusal("[raft]\nheartbeat = 100", &[], &[]),
-        "raft.heartbeat (f.toml, line 2): \"100\": expected a duration with a unit, such as 60s"
+        "raft.heartbeat (f.toml, line 2): \"100\": expected a duration with a unit, such as 60s, 12h or 7d"
     );
     assert_eq!(
         refusal("", &[("FLOTILLA_LOG_FORMAT", "xml")], &[]),
@@ -105,7 +105,7 @@ fn a_bad_value_is_refused_with_key_source_and_reason() {
     assert!(refusal("name = 'a", &[], &[]).starts_with("invalid TOML (f.toml, line 1): "));
     assert!(refusal("peers = ['a']", &[], &[]).contains("\"a\" is not a host and port"));
     assert!(refusal("listen = 'a'", &[], &[]).contains("expected an IP address and a port"));
-    assert!(refusal("advertise_url = 'http://a/b'", &[], &[]).contains("with nothing after the port"));
+    assert!(refusal("advertise_url = 'http://a/b'", &[], &[]).contains("without a path"));
     assert!(refusal("max_blob_size = '4 apples'", &[], &[]).contains("expected a size such as 4MiB"));
     assert!(refusal("data_dir = ''", &[], &[]).ends_with("must not be empty"));
     assert!(refusal("log_level = 'trace'", &[], &[]).contains("off, error, warn, info, debug"));
@@ -210,4 +210,62 @@ fn comment(text: &str) -> String {
         lines.last_mut().expect("never empty").extend([" ", word]);
     }
     lines.join("\n") + "\n"
+}
+
+#[test]
+fn values_mean_the_same_in_every_source_and_spelling() {
+    for (key, written, meant) in [
+        ("tls.names", "a.example, *.B.example,", "a.example,*.b.example"),
+        ("cors_origins", "https://UI.example, https://b.example:443/", "https://ui.example,https://b.example"),
+        ("peers", "127.0.0.1:7000, 127.0.0.1:7001", "127.0.0.1:7000,127.0.0.1:7001"),
+        ("trusted_proxies", "10.0.0.0/8, ::1", "10.0.0.0/8,::1"),
+        ("data_dir", "/var/lib/flotilla", "/var/lib/flotilla"),
+        ("min_free", "1 gib", "1GiB"),
+        ("upload_ttl", "7 Days", "7d"),
+        ("replicas", "2", "2"),
+        ("auth", "Off", "off"),
+        ("tls.enabled", "TRUE", "true"),
+        ("audit.stdout", "yes", "true"),
+        ("log_level", "WARNING, flotilla=INFO", "warn,flotilla=info"),
+    ] {
+        let wanted = load(&format!("{key} = '{meant}'"), &[], &[]).expect(key).config;
+        assert_eq!(wanted.flaws, []);
+        let (variable, flag) = (key.replace('.', "_").to_uppercase(), key.replace(['.', '_'], "-"));
+        for value in [format!("{written} "), format!("\"{written}\"\r"), format!("\u{feff}'{written}'\n")] {
+            for loaded in [
+                load(&format!("{key} = {}", serde_json::json!(value)), &[], &[]),
+                load("", &[(&format!("FLOTILLA_{variable}"), &value)], &[]),
+                load("", &[], &[&format!("--{flag}={value}")]),
+            ] {
+                assert_eq!(loaded.expect(&value).config, wanted, "{value:?}");
+            }
+        }
+    }
+    let names = load("", &[("FLOTILLA_TLS_NAMES", "")], &[]).expect("good settings").config.tls.names;
+    assert!(names.contains(&"localhost".to_owned()), "{names:?}");
+}
+
+#[test]
+fn what_earlier_releases_started_with_is_a_flaw() {
+    for (line, said) in [
+        ("audit.max_size = 10", "add a unit"),
+        ("upload_ttl = '5M'", "M means months"),
+        ("tls.names = ['https://a.example']", "without a scheme or a port"),
+        ("tls.names = ['a.example', 'a.example:5000']", "without a scheme or a port"),
+        ("tls.names = ['ä.example']", "Punycode"),
+        ("cors_origins = ['https://*.example']", "wildcard"),
+        ("data_dir = '~/flotilla'", "write the full path"),
+        ("data_dir = '$HOME/flotilla'", "write the full path"),
+    ] {
+        let flaws = load(line, &[], &[]).expect(line).config.flaws;
+        assert!(flaws.len() == 1 && flaws[0].reason.contains(said), "{line}: {flaws:?}");
+    }
+    assert_eq!(load("min_free = 10", &[], &["--min-free=1GiB"]).expect("overridden").config.flaws, []);
+}
+
+#[test]
+fn errors_in_the_file_name_their_cause() {
+    assert!(refusal("name = n1", &[], &[]).contains("texts need quotes"));
+    assert!(refusal("[tls]\nreplicas = 3", &[], &[]).ends_with("`replicas` belongs above the first section"));
+    assert!(refusal("heartbeat = '1s'", &[], &[]).ends_with("belongs in the section [raft]"));
 }

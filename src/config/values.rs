@@ -1,4 +1,4 @@
-//! Parsers for single values, and functions that write them back.
+//! The limits of single settings, and functions that write them back.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -6,6 +6,8 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use ipnet::IpNet;
 use serde::Serializer;
+
+use crate::values;
 
 pub(super) fn node_name(text: &str) -> Result<String, String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
@@ -24,10 +26,8 @@ pub(super) fn zone(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn base_url(text: &str) -> Result<String, String> {
-    let url = reqwest::Url::parse(text).map_err(|error| format!("{error}; expected http://host:port"))?;
-    let plain = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
-    if !matches!(url.scheme(), "http" | "https") || !url.has_host() || !plain || !url.username().is_empty() {
-        return Err("expected http://host:port or https://host:port, with nothing after the port".to_owned());
+    if values::url::server(text)?.fragment().is_some() {
+        return Err("expected nothing after the port".to_owned());
     }
     Ok(text.trim_end_matches('/').to_owned())
 }
@@ -86,10 +86,10 @@ pub(super) fn odd_voters(text: &str) -> Result<usize, String> {
 }
 
 pub(super) fn size(text: &str) -> Result<ByteSize, String> {
-    match text.parse::<ByteSize>() {
+    match values::size::parse(text) {
         Ok(size) if size.as_u64() > 0 => Ok(size),
         Ok(_) => Err("must be greater than 0".to_owned()),
-        Err(_) => Err("expected a size such as 4MiB".to_owned()),
+        Err(reason) => Err(reason),
     }
 }
 
@@ -104,16 +104,11 @@ pub(super) fn rate(text: &str) -> Result<ByteSize, String> {
 }
 
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
+    match values::duration::parse(text) {
         Ok(duration) if !duration.is_zero() => Ok(duration),
         Ok(_) => Err("must be greater than 0".to_owned()),
-        Err(_) => Err("expected a duration with a unit, such as 60s".to_owned()),
+        Err(reason) => Err(reason),
     }
-}
-
-/// Parses `*`, or a scheme, host and port.
-pub(super) fn origin(text: &str) -> Result<String, String> {
-    if text == "*" { Ok(text.to_owned()) } else { base_url(text) }
 }
 
 /// `trace` is not compiled in.

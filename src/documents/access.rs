@@ -9,8 +9,10 @@ use serde::Deserialize;
 
 use super::account::is_name;
 use super::issuer::is_username;
-use super::patterns::{self, Names};
+use super::references::References;
 use super::{InvalidDocument, yaml};
+use crate::values::patterns::{self, Names};
+use crate::values::syntax::or_empty;
 
 /// The maximum number of rules.
 const RULES_MAX: usize = 1000;
@@ -62,7 +64,7 @@ impl fmt::Display for Permission {
 struct Written {
     #[serde(rename = "kind")]
     _kind: serde::de::IgnoredAny,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<WrittenRule>,
 }
 
@@ -108,6 +110,16 @@ impl AccessRules {
             rule.compiled(is_new).map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
         });
         rules.collect::<Result<_, _>>().map(Self)
+    }
+
+    pub(super) fn references(&self) -> References {
+        let mut references = References::default();
+        for (number, rule) in self.0.iter().enumerate() {
+            references.clients.extend(rule.who.iter().map(|who| (format!("rules[{number}].who"), who.clone())));
+            let patterns = rule.repositories.iter().map(|glob| glob.glob().glob().to_owned());
+            references.repositories.extend(patterns.map(|pattern| (format!("rules[{number}].repositories"), pattern)));
+        }
+        references
     }
 
     /// The clients that a rule gives a permission for this repository, with that permission.

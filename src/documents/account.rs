@@ -1,12 +1,14 @@
 //! The documents `user/NAME` and `robot/NAME`: who can log in. They contain hashes, never passwords or tokens.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use argon2::PasswordHash;
 use flotilla_raft::DocumentName;
 use serde::{Deserialize, Serialize};
 
 use super::{InvalidDocument, yaml};
+use crate::values::duration;
+use crate::values::syntax::or_empty;
 
 /// The maximum number of groups of an account.
 const GROUPS_MAX: usize = 100;
@@ -20,7 +22,7 @@ pub(crate) const TOKENS_MAX: usize = 2;
 pub(crate) struct User {
     kind: String,
     pub(crate) name: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     pub(crate) groups: Vec<String>,
     /// The argon2 hash of the password, in PHC format.
     pub(crate) password: String,
@@ -32,7 +34,7 @@ pub(crate) struct User {
 pub(crate) struct Robot {
     kind: String,
     pub(crate) name: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     pub(crate) groups: Vec<String>,
     /// The newest token comes last.
     pub(crate) tokens: Vec<RobotToken>,
@@ -116,8 +118,7 @@ impl RobotToken {
 
     /// When it expires, since the Unix epoch; `None` if never.
     pub(crate) fn expires_at(&self) -> Option<Duration> {
-        let time: SystemTime = humantime::parse_rfc3339_weak(self.expires.as_deref()?).ok()?;
-        time.duration_since(UNIX_EPOCH).ok()
+        duration::since_epoch(self.expires.as_deref()?).ok()
     }
 }
 

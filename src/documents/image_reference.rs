@@ -5,7 +5,8 @@ use std::fmt;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 
-use super::registry_host::{self, DOCKER_HUB};
+use crate::values::name::looks_like_host;
+use crate::values::registry_host::{self, DOCKER_HUB};
 
 /// The maximum length of a reference, in bytes. This is enough for a host and the longest name, tag and digest.
 const LENGTH_MAX: usize = 1024;
@@ -61,7 +62,7 @@ impl ImageReference {
             Some((name, digest)) => (name, Some(digest.parse().map_err(invalid)?)),
             None => (text, None),
         };
-        let (registry, path) = match name.split_once('/').filter(|(first, _)| is_registry(first)) {
+        let (registry, path) = match name.split_once('/').filter(|(first, _)| looks_like_host(first)) {
             Some((registry, path)) => (registry_host::registry_of(registry).map_err(invalid)?, path),
             None => (DOCKER_HUB.to_owned(), name),
         };
@@ -91,7 +92,7 @@ impl ImageReference {
 impl fmt::Display for ImageReference {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Without its port, a host such as `registry:443` would look like a repository on Docker Hub.
-        let port = if is_registry(&self.registry) { "" } else { ":443" };
+        let port = if looks_like_host(&self.registry) { "" } else { ":443" };
         write!(out, "{}{port}/{}", self.registry, self.repository)?;
         if let Some(tag) = &self.tag {
             write!(out, ":{tag}")?;
@@ -101,11 +102,6 @@ impl fmt::Display for ImageReference {
         }
         Ok(())
     }
-}
-
-/// Whether the part before the first slash is a registry, and not the beginning of a repository on Docker Hub.
-fn is_registry(first: &str) -> bool {
-    first == "localhost" || first.contains(['.', ':'])
 }
 
 fn invalid(reason: impl fmt::Display) -> InvalidReference {

@@ -7,7 +7,6 @@ use flotilla_raft::{RepositoryName, Tag};
 
 use super::settings::Settings;
 use super::upstreams::Upstream;
-use super::yaml;
 
 /// The settings that decisions need.
 #[derive(Debug, Default)]
@@ -25,16 +24,20 @@ impl ImageRules {
     /// # Errors
     /// This release does not understand the document.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let settings: Settings = yaml(text).map_err(|error| error.to_string())?;
+        Settings::parse(text).map(|settings| Self::of(&settings)).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn of(settings: &Settings) -> Self {
         let prefix = |text: &str| text.trim_end_matches("**").to_owned();
         let fetched = settings.upstreams.iter().map(Upstream::alias);
         let aliases = settings.aliases.iter().cloned().chain(fetched);
-        Ok(Self {
-            rules: Rules::new(&settings.rules()).map_err(|error| error.to_string())?,
+        Self {
+            // `Settings::parse` has compiled them before.
+            rules: Rules::new(&settings.rules()).unwrap_or_default(),
             aliases: aliases.map(|alias| (prefix(&alias.images), prefix(&alias.repositories))).collect(),
-            registry_names: settings.registry_names.into_iter().collect(),
-            workloads: settings.workloads,
-        })
+            registry_names: settings.registry_names.iter().cloned().collect(),
+            workloads: settings.workloads.clone(),
+        }
     }
 
     /// Adds names of this registry.

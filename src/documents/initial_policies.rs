@@ -14,13 +14,13 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Reads the policies from a file or directory.
 ///
-/// Patterns that can match nothing are only reported once the policies are in force ([`super::stored`]). Otherwise, a node
+/// Patterns that can match nothing are only reported once the policies are in force. Otherwise, a node
 /// that lost its disk could not return after an upgrade, because an earlier release accepted its file.
 ///
 /// # Errors
-/// Those of [`super::read`], or a document is not a policy.
+/// Those of [`super::files::read`], or a document is not a policy.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
-    let documents = super::read_with(path, super::parse_stored)?;
+    let documents = super::files::read(path)?;
     let other = documents.iter().find(|document| document.name.kind() != "policy");
     ensure!(
         other.is_none(),
@@ -53,6 +53,8 @@ async fn put_once(consensus: &Consensus, request_id: Uuid, policies: &[Document]
     if tokio::task::spawn_blocking(move || registry.kind_revision("policy")).await?? > 0 {
         return Ok(());
     }
+    let level = policies.iter().map(|policy| policy.level).max().unwrap_or_default();
+    ensure!(consensus.reaches_level(level).await, "some nodes run an earlier release, which cannot read them");
     let command = super::put(policies.to_vec(), Some(DocumentCondition::FirstOfKind));
     let answer = consensus.propose(request_id, command).await?;
     answer.result?;

@@ -8,7 +8,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::account::is_name;
-use super::{InvalidDocument, compile_pattern, yaml};
+use super::{InvalidDocument, yaml};
+use crate::values::patterns::compile_pattern;
+use crate::values::syntax::or_empty;
 
 /// The maximum number of groups, and of conditions for one of them.
 const LIST_MAX: usize = 100;
@@ -27,7 +29,7 @@ struct Written {
     audience: String,
     #[serde(default = "subject")]
     username: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     groups: Vec<WrittenGroup>,
 }
 
@@ -66,6 +68,7 @@ impl Issuer {
         if !is_name(&name) {
             return Err(InvalidDocument("name: expected lower-case letters, digits, '-' and '.'".to_owned()));
         }
+        let url = crate::values::text::bare(&url).to_owned();
         if !is_safe(&url) {
             let expected = "expected https://host/path, exactly as in the tokens' claim `iss`";
             return Err(InvalidDocument(format!("url: {expected}")));
@@ -97,6 +100,15 @@ impl Issuer {
             true => Ok(format!("user:{}/{name}", self.name)),
             false => Err(format!("its claim {:?} does not name a user", self.username)),
         }
+    }
+
+    /// Whether this is the issuer that a token names. People add or omit a slash at the end.
+    pub(crate) fn has_url(&self, url: &str) -> bool {
+        same_url(&self.url, url)
+    }
+
+    pub(super) fn group_names(&self) -> impl Iterator<Item = &String> {
+        self.groups.iter().map(|(name, _)| name)
     }
 
     /// The groups of a client with these claims.
@@ -136,6 +148,11 @@ impl WrittenGroup {
         });
         Ok((self.name, conditions.collect::<Result<_, _>>()?))
     }
+}
+
+/// Whether two URLs name the same issuer.
+pub(crate) fn same_url(one: &str, other: &str) -> bool {
+    one.trim_end_matches('/') == other.trim_end_matches('/')
 }
 
 /// Whether nobody on the way can change what is read from this address.

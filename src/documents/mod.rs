@@ -7,41 +7,52 @@
 
 pub(crate) mod access;
 pub(crate) mod account;
+mod alias;
+pub(crate) mod files;
 pub(crate) mod image_reference;
 pub(crate) mod images;
+pub(crate) mod in_force;
 pub(crate) mod initial_policies;
 pub(crate) mod issuer;
-pub(crate) mod patterns;
+#[cfg(test)]
+mod mistake_tests;
 pub(crate) mod policy;
-pub(crate) mod registry_host;
+pub(crate) mod references;
+pub(crate) mod removals;
 pub(crate) mod retention;
 pub(crate) mod settings;
-pub(crate) mod stored;
+mod spelling;
 pub(crate) mod upstreams;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
-use flotilla_raft::rules::{GlobMatcher, RuleSet, SpaceRules, glob};
+use flotilla_raft::rules::{RuleSet, SpaceRules};
 use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentName};
 use serde::Deserialize;
-use serde_saphyr::UserMessageFormatter;
 
 use access::AccessRules;
 use account::{Robot, User};
 use issuer::Issuer;
 use policy::Policy;
+use references::{Defined, References};
 use retention::RetentionRules;
 use settings::Settings;
+use spelling::Spelling;
 use upstreams::Upstream;
+
+use crate::values::syntax;
+use crate::values::text::BOM;
 
 /// The maximum size of a document, in bytes.
 const DOCUMENT_MAX: usize = 256 << 10;
 
 /// The maximum size of all documents in one change, in bytes. They are stored in one log entry.
 pub(crate) const CHANGE_MAX: usize = 1 << 20;
+
+/// The longest duration in a document.
+const TIME_MAX: Duration = Duration::from_secs(3660 * 24 * 60 * 60);
 
 /// The kind of a document, which is also the first part of its full name.
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -70,6 +81,9 @@ pub(crate) struct Document {
     pub(crate) text: String,
     /// The level of the state from which on all nodes understand it.
     pub(crate) level: u32,
+    /// The first part that can have no effect or is probably a mistake, with a correction. New text must have none.
+    pub(crate) flaw: Option<String>,
+    pub(crate) references: References,
     /// The rules for apply. Only settings have them.
     rules: Option<Box<RuleSet>>,
     /// The rules about space, for apply. Only the document about retention has them.
@@ -82,34 +96,40 @@ pub(crate) struct Document {
 pub(crate) struct InvalidDocument(String);
 
 impl Document {
-    /// Reads a document that begins at this line of a file. The first line is 1. If it `is_new`, patterns that can match
-    /// nothing are refused.
-    fn parse(line: usize, text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
+    /// Reads a document that begins at this line of a file. The first line is 1.
+    fn parse(line: usize, text: &str) -> Result<Self, InvalidDocument> {
         if text.len() > DOCUMENT_MAX {
             return Err(InvalidDocument(format!("line {line}: the document has more than {DOCUMENT_MAX} bytes")));
         }
         // Errors should contain the line in the file. So if there is one, the document is read again with empty lines
         // before it.
-        Self::read(line, text, text, is_new)
-            .or_else(|_| Self::read(line, &("\n".repeat(line - 1) + text), text, is_new))
+        Self::read(line, text, text, true)
+            .or_else(|_| Self::read(line, &("\n".repeat(line - 1) + text), text, true))
+            .or_else(|refusal| match Self::read(line, text, text, false) {
+                Ok(document) => Ok(Self { flaw: Some(refusal.0), ..document }),
+                Err(_) => Err(refusal),
+            })
     }
 
     fn read(line: usize, padded: &str, text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
-        let Head { kind } = yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("`kind`") {
-            true => InvalidDocument(format!(
-                "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer or \
+        let Head { kind } =
+            yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("missing field `kind`") {
+                true => InvalidDocument(format!(
+                    "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer or \
                  retention"
-            )),
-            false => InvalidDocument(reason),
-        })?;
+                )),
+                false => InvalidDocument(reason),
+            })?;
         let at =
             |kind: &str, invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
-        let (mut space, mut level) = (None, 1);
+        let (mut space, mut level, mut references) = (None, 1, References::default());
         let (name, rules) = match kind {
             Kind::Settings => {
                 let settings: Settings = yaml(padded)?;
                 settings.check(is_new).map_err(|invalid| at("settings", &invalid))?;
                 level = settings.upstreams.iter().map(Upstream::level).max().unwrap_or(level);
+                references.define("registry", &settings.registry_names);
+                references.repositories = settings.patterns();
                 ("settings".to_owned(), Some(Box::new(settings.rules())))
             }
             Kind::Policy => {
@@ -117,29 +137,44 @@ impl Document {
                 (format!("policy/{}", policy.name), None)
             }
             Kind::Access => {
-                AccessRules::parse(padded).map_err(|invalid| at("access", &invalid))?;
+                references = AccessRules::read(padded, is_new).map_err(|invalid| at("access", &invalid))?.references();
                 ("access".to_owned(), None)
             }
             Kind::Retention => {
                 let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at("retention", &invalid))?;
+                references.repositories = retention.patterns();
                 space = Some(Box::new(retention.space));
                 ("retention".to_owned(), None)
             }
             Kind::User => {
                 let user = User::parse(padded).map_err(|invalid| at("user", &invalid))?;
+                references.define("user", [&user.name]);
+                references.define("group", &user.groups);
                 (format!("user/{}", user.name), None)
             }
             Kind::Robot => {
                 let robot = Robot::parse(padded).map_err(|invalid| at("robot", &invalid))?;
+                references.define("robot", [&robot.name]);
+                references.define("group", &robot.groups);
                 (format!("robot/{}", robot.name), None)
             }
             Kind::Issuer => {
                 let issuer = Issuer::parse(padded).map_err(|invalid| at("issuer", &invalid))?;
+                references.define("issuer", [&issuer.name]);
+                references.define("group", issuer.group_names());
                 (format!("issuer/{}", issuer.name), None)
             }
         };
-        let name = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
-        Ok(Self { name, text: text.to_owned(), level, rules, space })
+        let name: DocumentName = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
+        let spelling = Spelling::of(text);
+        let flaw = spelling.flaw.map(|flaw| at(name.kind(), &flaw).0);
+        Ok(Self { name, text: text.to_owned(), level: level.max(spelling.level), flaw, references, rules, space })
+    }
+
+    /// Whether this is another text again, apart from empty lines and lines with comments.
+    pub(crate) fn repeats(&self, other: &str) -> bool {
+        let lines = |text| str::split(text, ['\r', '\n', BOM]).filter(|line| is_content(line));
+        lines(&self.text).eq(lines(other))
     }
 }
 
@@ -148,36 +183,33 @@ impl Document {
 /// # Errors
 /// The text is invalid. The message contains the line.
 pub(crate) fn yaml<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T, InvalidDocument> {
-    serde_saphyr::from_str(text).map_err(|error: serde_saphyr::Error| {
-        let reason = error.without_snippet().render_with_formatter(&UserMessageFormatter);
-        // YAML's own terms, which few people know.
-        let reason = reason.replace("expected sequence start", "expected a list");
-        InvalidDocument(reason.replace("expected mapping start", "expected fields with names"))
-    })
+    syntax::yaml(text).map_err(InvalidDocument)
 }
 
-/// Reads all documents in a text. They are separated by `---` lines.
-///
-/// # Errors
-/// A document is invalid, or two have the same name.
+/// Reads all documents in a new text, and refuses flaws. They are separated by `---` lines.
 pub(crate) fn parse_all(text: &str) -> Result<Vec<Document>, InvalidDocument> {
-    parse_each(text, true)
+    let documents = parse_stored(text)?;
+    match documents.iter().find_map(|document| document.flaw.clone()) {
+        Some(flaw) => Err(InvalidDocument(flaw)),
+        None => Ok(documents),
+    }
 }
 
-/// As [`parse_all`], for documents that a cluster had stored before. Earlier releases accepted patterns that can match
-/// nothing, and restoring such a document must not fail.
-///
-/// # Errors
-/// As [`parse_all`].
+/// As [`parse_all`], for a text that may have been in force before. The caller decides about [`Document::flaw`].
 pub(crate) fn parse_stored(text: &str) -> Result<Vec<Document>, InvalidDocument> {
-    parse_each(text, false)
+    let documents = split(text).into_iter().map(|(line, text)| Document::parse(line, &text));
+    let mut documents = documents.collect::<Result<Vec<_>, _>>()?;
+    named_once(&documents)?;
+    compare_references(&mut documents);
+    Ok(documents)
 }
 
-fn parse_each(text: &str, is_new: bool) -> Result<Vec<Document>, InvalidDocument> {
-    let documents = split(text).into_iter().map(|(line, text)| Document::parse(line, &text, is_new));
-    let documents = documents.collect::<Result<Vec<_>, _>>()?;
-    named_once(&documents)?;
-    Ok(documents)
+/// Adds the flaws that documents only show together.
+fn compare_references(documents: &mut [Document]) {
+    let defined = Defined::by(documents.iter().map(|document| &document.references));
+    for document in documents.iter_mut().filter(|document| document.flaw.is_none()) {
+        document.flaw = defined.flaw(&document.references).map(|flaw| format!("{}: {flaw}", document.name));
+    }
 }
 
 fn named_once(documents: &[Document]) -> Result<(), InvalidDocument> {
@@ -188,7 +220,8 @@ fn named_once(documents: &[Document]) -> Result<(), InvalidDocument> {
     }
 }
 
-/// Splits a text into documents, with the line at which each begins. Documents that contain only comments are skipped.
+/// Splits a text into documents, with the line at which each begins. Comments before the first `---` belong to the
+/// first document. Other documents that contain only comments are skipped.
 pub(crate) fn split(text: &str) -> Vec<(usize, String)> {
     let mut found = vec![(1, String::new())];
     for (number, line) in (1..).zip(text.lines()) {
@@ -201,9 +234,19 @@ pub(crate) fn split(text: &str) -> Vec<(usize, String)> {
             _ => found.push((number + 1, String::new())),
         }
     }
-    let is_content = |line: &str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
+    if let [(_, comments), (line, first), ..] = found.as_mut_slice()
+        && !comments.lines().any(is_content)
+    {
+        let comments = comments.trim_start();
+        *line -= comments.lines().count();
+        first.insert_str(0, comments);
+    }
     found.retain(|(_, document)| document.lines().any(is_content));
     found.into_iter().map(|(line, document)| (line, format!("{}\n", document.trim_end()))).collect()
+}
+
+fn is_content(line: &str) -> bool {
+    !line.trim().is_empty() && !line.trim_start().starts_with('#')
 }
 
 /// Joins documents into a text that [`parse_all`] can read.
@@ -211,73 +254,16 @@ pub(crate) fn join(texts: impl IntoIterator<Item = String>) -> String {
     texts.into_iter().collect::<Vec<_>>().join("---\n")
 }
 
-/// Reads the documents in a file, or in all files of a directory that end with `.yaml`, `.yml` or `.json`.
-///
-/// # Errors
-/// A file cannot be read, a document is invalid, two documents have the same name, there is no document, or all
-/// together are too large.
-pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
-    read_with(path, parse_all)
-}
-
-fn read_with(
-    path: &Path,
-    parse: impl Fn(&str) -> Result<Vec<Document>, InvalidDocument>,
-) -> anyhow::Result<Vec<Document>> {
-    let mut documents = Vec::new();
-    for file in files(path)? {
-        let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-        documents.extend(parse(&text).with_context(|| file.display().to_string())?);
-    }
-    named_once(&documents).with_context(|| path.display().to_string())?;
-    ensure!(!documents.is_empty(), "{} contains no document", path.display());
-    let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
-    ensure!(
-        bytes <= CHANGE_MAX,
-        "{} contains more than {CHANGE_MAX} bytes: apply the files one by one",
-        path.display()
-    );
-    Ok(documents)
-}
-
-fn files(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let name = || format!("cannot read {}", path.display());
-    if !path.metadata().with_context(name)?.is_dir() {
-        return Ok(vec![path.to_owned()]);
-    }
-    let entries: std::io::Result<Vec<_>> = path.read_dir().and_then(Iterator::collect);
-    let paths = entries.with_context(name)?.into_iter().map(|entry| entry.path());
-    let is_document = |path: &PathBuf| {
-        path.extension().is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|known| extension == *known))
-    };
-    let mut files: Vec<_> = paths.filter(is_document).collect();
-    files.sort();
-    Ok(files)
-}
-
-/// Checks that each `**` in a pattern stands for whole path segments. Elsewhere, it would mean the same as `*`.
-///
-/// # Errors
-/// A `**` is next to other characters. The message contains a correction.
-pub(crate) fn check_stars(pattern: &str) -> Result<(), String> {
-    let stands_alone = |(at, stars): (usize, &str)| {
-        let (before, after) = (&pattern[..at], &pattern[at + stars.len()..]);
-        (before.is_empty() || before.ends_with(['/', '{', ',']))
-            && (after.is_empty() || after.starts_with(['/', '}', ',']))
-    };
-    match pattern.match_indices("**").all(stands_alone) {
+fn check_time(place: impl Display, time: Duration) -> Result<(), InvalidDocument> {
+    match (Duration::from_secs(1)..=TIME_MAX).contains(&time) {
         true => Ok(()),
-        false => Err("** must be a whole path segment, as in evil/** or **/nginx; use * within a segment".into()),
+        false => Err(InvalidDocument(format!("{place}: must be between 1s and 10 years"))),
     }
 }
 
-/// Compiles a pattern for names.
-///
-/// # Errors
-/// It is invalid. The message contains the reason.
-fn compile_pattern(pattern: &str) -> Result<GlobMatcher, String> {
-    check_stars(pattern)?;
-    glob(pattern).map_err(|error| error.to_string())
+/// The patterns for repositories in a list of rules, each after its place.
+fn numbered<T>(list: &str, rules: &[T], pattern: fn(&T) -> &String) -> Vec<(String, String)> {
+    (0..).zip(rules).map(|(number, rule)| (format!("{list}[{number}].repositories"), pattern(rule).clone())).collect()
 }
 
 /// The command that applies documents: all of them or none.
@@ -309,6 +295,9 @@ pub(crate) fn delete(name: DocumentName, condition: Option<DocumentCondition>) -
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use super::files::read;
     use super::*;
 
     const SETTINGS: &str = "kind: settings\nhistory: 1m\n";
@@ -323,6 +312,7 @@ mod tests {
         let found = parse_all(&format!("# ours\n---\n{SETTINGS}\n\n--- # the policy\r\n# why\n{POLICY}")).unwrap();
         let names: Vec<_> = found.iter().map(|document| document.name.to_string()).collect();
         assert_eq!(names, ["settings/default", "policy/prod"]);
+        assert_eq!(found[0].text, format!("# ours\n{SETTINGS}"));
         assert_eq!(found[1].text, format!("# why\n{POLICY}"));
         assert_eq!(found[0].rules.as_ref().unwrap().history_ms, 60_000);
         assert_eq!(parse_all(&join(found.iter().map(|document| document.text.clone()))).unwrap(), found);
@@ -364,12 +354,16 @@ mod tests {
         assert!(read(folder.path()).expect_err("no file").to_string().contains("contains no document"));
         put("b.yaml", &format!("{POLICY}---\n{SETTINGS}"));
         put("notes.txt", "none");
+        put(".gitlab-ci.yml", "stages: [test]");
         let found = read(folder.path()).expect("two documents");
         assert_eq!(found.len(), 2);
         assert_eq!(read(&folder.path().join("b.yaml")).expect("two documents"), found);
         put("a.yaml", SETTINGS);
         let refused = format!("{:#}", read(folder.path()).expect_err("two of one name"));
-        assert!(refused.contains("two documents named settings/default"), "{refused}");
+        assert!(
+            ["two documents named settings/default", "a.yaml", "b.yaml"].iter().all(|part| refused.contains(part)),
+            "{refused}"
+        );
         put("a.yaml", "kind: settings\nrule: []\n");
         let refused = format!("{:#}", read(folder.path()).expect_err("an unknown field"));
         assert!(refused.contains("a.yaml") && refused.contains("rule"), "{refused}");
@@ -388,15 +382,5 @@ mod tests {
             assert_eq!(found.iter().map(|document| document.name.name()).collect::<Vec<_>>(), names, "{file}");
         }
         assert_eq!(read(Path::new("deploy/admission/policies")).expect("a policy").len(), 1);
-    }
-
-    #[test]
-    fn two_stars_stand_for_whole_parts_of_a_name() {
-        for pattern in ["**", "a/**", "**/b", "a/**/b", "{a/**,b}", "a*b", "{**/a,**}"] {
-            assert_eq!(check_stars(pattern), Ok(()), "{pattern}");
-        }
-        for pattern in ["a**", "**b", "a**/b", "a/**b", "***", "a/****"] {
-            assert!(check_stars(pattern).is_err(), "{pattern}");
-        }
     }
 }

@@ -8,9 +8,11 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::check_stars;
-use super::patterns::{self, Names};
-use super::registry_host::{self, DOCKER_HUB};
+use super::{InvalidDocument, yaml};
+use crate::values::duration;
+use crate::values::patterns::{self, Names, check_stars};
+use crate::values::registry_host::{self, DOCKER_HUB};
+use crate::values::syntax::or_empty;
 
 /// The maximum number of rules and namespaces in a policy, and of patterns in a rule.
 const LIST_MAX: usize = 1000;
@@ -36,7 +38,7 @@ struct ImagePolicy {
     pin: Pin,
     #[serde(default)]
     templates: Templates,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<Rule>,
 }
 
@@ -118,13 +120,8 @@ pub(crate) struct Requirements {
     pub(crate) max_age: Option<String>,
 }
 
-/// Why a policy is invalid, with the place.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct InvalidPolicy(String);
-
 /// A policy with compiled patterns.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Policy {
     pub(crate) name: String,
     /// The revision at which it was applied.
@@ -137,14 +134,14 @@ pub(crate) struct Policy {
     namespaces: Vec<GlobMatcher>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct CompiledRule {
     pub(crate) name: String,
     pub(crate) images: Vec<Pattern>,
     pub(crate) verb: CompiledVerb,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum CompiledVerb {
     Deny,
     Approve,
@@ -152,7 +149,7 @@ pub(crate) enum CompiledVerb {
 }
 
 /// A pattern that selects images.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Pattern {
     name: GlobMatcher,
     pub(crate) tag: Option<GlobMatcher>,
@@ -165,7 +162,7 @@ impl Policy {
     /// # Errors
     /// The text is not YAML, a field is unknown or missing, a pattern is invalid, or a limit is exceeded. The message
     /// contains the place.
-    pub(crate) fn parse(document: &str, revision: u64) -> Result<Self, InvalidPolicy> {
+    pub(crate) fn parse(document: &str, revision: u64) -> Result<Self, InvalidDocument> {
         Self::read(document, revision, false)
     }
 
@@ -174,9 +171,8 @@ impl Policy {
     ///
     /// # Errors
     /// As [`Policy::parse`].
-    pub(super) fn read(document: &str, revision: u64, is_new: bool) -> Result<Self, InvalidPolicy> {
-        let policy: ImagePolicy =
-            serde_saphyr::from_str(document).map_err(|error| InvalidPolicy(error.without_snippet().to_string()))?;
+    pub(super) fn read(document: &str, revision: u64, is_new: bool) -> Result<Self, InvalidDocument> {
+        let policy: ImagePolicy = yaml(document)?;
         at_most(policy.namespaces.len(), "namespaces")?;
         at_most(policy.rules.len(), "rules")?;
         if policy.namespaces.is_empty() {
@@ -185,7 +181,7 @@ impl Policy {
         let namespaces = policy.namespaces.iter().enumerate();
         let namespaces = namespaces
             .map(|(number, pattern)| {
-                namespace(pattern).map_err(|error| refused(format_args!("namespaces[{number}]"), error))
+                namespace(pattern, is_new).map_err(|error| refused(format_args!("namespaces[{number}]"), error))
             })
             .collect::<Result<_, _>>()?;
         let rules = policy.rules.into_iter().enumerate();
@@ -201,13 +197,43 @@ impl Policy {
         })
     }
 
+    /// Takes the place of a stored policy that cannot be read, and objects to every image. If not even its mode and its
+    /// namespaces can be read, it is enforced everywhere.
+    pub(super) fn stand_in(name: &str, document: &str, revision: u64) -> Self {
+        #[derive(Deserialize)]
+        struct Reach {
+            mode: Mode,
+            #[serde(default = "everywhere")]
+            namespaces: Vec<String>,
+        }
+        let all = glob("**").expect("a valid pattern");
+        let reach = yaml(document).unwrap_or_else(|_| Reach { mode: Mode::Enforce, namespaces: everywhere() });
+        let namespaces =
+            reach.namespaces.iter().map(|pattern| namespace(pattern, false).unwrap_or_else(|_| all.clone()));
+        let rule = CompiledRule {
+            name: "this release cannot read the policy".to_owned(),
+            images: vec![Pattern { name: all.clone(), tag: None, digest: None }],
+            verb: CompiledVerb::Deny,
+        };
+        Self {
+            name: name.to_owned(),
+            revision,
+            mode: reach.mode,
+            default: Otherwise::Deny,
+            pin: Pin::Off,
+            templates: Templates::Enforce,
+            rules: vec![rule],
+            namespaces: namespaces.collect(),
+        }
+    }
+
     pub(crate) fn selects(&self, namespace: &str) -> bool {
         self.namespaces.iter().any(|pattern| pattern.is_match(namespace))
     }
 }
 
 impl CompiledRule {
-    fn new(number: usize, rule: Rule, is_new: bool) -> Result<Self, InvalidPolicy> {
+    fn new(number: usize, rule: Rule, is_new: bool) -> Result<Self, InvalidDocument> {
         let place = format!("rules[{number}]");
         if rule.images.is_empty() {
             return Err(refused(format_args!("{place}.images"), "is empty, so the rule would apply to no image"));
@@ -223,7 +249,7 @@ impl CompiledRule {
             Verb::Deny => CompiledVerb::Deny,
             Verb::Approve => CompiledVerb::Approve,
             Verb::Require(required) => {
-                let max_age_ms = required.max_age.as_deref().map(humantime::parse_duration).transpose();
+                let max_age_ms = required.max_age.as_deref().map(duration::parse).transpose();
                 let max_age_ms =
                     max_age_ms.map_err(|error| refused(format_args!("{place}.verb.require.max_age"), error))?;
                 let Requirements { exists, digest, immutable_tag, .. } = required;
@@ -250,7 +276,7 @@ impl CompiledRule {
 
 impl Pattern {
     /// Reads `NAME[:TAG][@DIGEST]`.
-    fn parse(text: &str, is_new: bool) -> Result<Self, InvalidPolicy> {
+    fn parse(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => (rest, Some(digest)),
             None => (text, None),
@@ -263,24 +289,24 @@ impl Pattern {
             None => (rest, None),
         };
         if [Some(name), tag, digest].contains(&Some("")) {
-            return Err(InvalidPolicy(format!("{text:?} has an empty part")));
+            return Err(InvalidDocument(format!("{text:?} has an empty part")));
         }
-        check_name(name).map_err(|reason| InvalidPolicy(format!("{text:?} would match nothing: {reason}")))?;
+        check_name(name).map_err(|reason| InvalidDocument(format!("{text:?} would match nothing: {reason}")))?;
         let is_digest = |text: &str| is_pattern(text) || text.parse::<Digest>().is_ok();
         if digest.is_some_and(|digest| !is_digest(digest)) {
-            return Err(InvalidPolicy(format!("{text:?} would match nothing: the part after @ is not a digest")));
+            return Err(InvalidDocument(format!("{text:?} would match nothing: the part after @ is not a digest")));
         }
         if is_new {
             // The brackets of an IPv6 address are not a character class.
             let path = name.strip_prefix('[').and_then(|name| name.split_once(']')).map_or(name, |(_, path)| path);
-            patterns::check(Names::Images, path).map_err(InvalidPolicy)?;
-            tag.map_or(Ok(()), |tag| patterns::check(Names::Tags, tag)).map_err(InvalidPolicy)?;
+            patterns::check(Names::Images, path).map_err(InvalidDocument)?;
+            tag.map_or(Ok(()), |tag| patterns::check(Names::Tags, tag)).map_err(InvalidDocument)?;
         }
         let name = match name.strip_prefix('[').and_then(|name| name.split_once(']')) {
             Some((address, rest)) => format!("\\[{address}\\]{rest}"),
             None => name.to_owned(),
         };
-        let compiled = |pattern: &str| glob(pattern).map_err(|error| InvalidPolicy(error.to_string()));
+        let compiled = |pattern: &str| glob(pattern).map_err(|error| InvalidDocument(error.to_string()));
         Ok(Self {
             name: compiled(&name)?,
             tag: tag.map(compiled).transpose()?,
@@ -330,20 +356,25 @@ fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// Compiles a pattern for the names of namespaces (RFC 1123 labels).
-fn namespace(pattern: &str) -> Result<GlobMatcher, String> {
+fn namespace(pattern: &str, is_new: bool) -> Result<GlobMatcher, String> {
     let may_be = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "-*?[]{},!".contains(letter);
     match pattern.chars().all(may_be) && !pattern.is_empty() {
-        true => glob(pattern).map_err(|error| error.to_string()),
+        true => {
+            if is_new {
+                patterns::check(Names::Namespaces, pattern)?;
+            }
+            glob(pattern).map_err(|error| error.to_string())
+        }
         false => Err(format!("{pattern:?} would match nothing: namespaces have lower-case letters, digits and -")),
     }
 }
 
-fn at_most(count: usize, place: impl fmt::Display) -> Result<(), InvalidPolicy> {
+fn at_most(count: usize, place: impl fmt::Display) -> Result<(), InvalidDocument> {
     if count > LIST_MAX { Err(refused(place, format_args!("has more than {LIST_MAX} entries"))) } else { Ok(()) }
 }
 
-fn refused(place: impl fmt::Display, reason: impl fmt::Display) -> InvalidPolicy {
-    InvalidPolicy(format!("{place}: {reason}"))
+fn refused(place: impl fmt::Display, reason: impl fmt::Display) -> InvalidDocument {
+    InvalidDocument(format!("{place}: {reason}"))
 }
 
 #[cfg(test)]

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules};
 use flotilla_raft::{RepositoryName, Tag};
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
-use super::patterns::{self, Names};
-use super::settings::{check_time, duration};
-use super::{InvalidDocument, compile_pattern, yaml};
+use super::{InvalidDocument, check_time, yaml};
 use crate::timestamp;
+use crate::values::patterns::{self, Names, compile_pattern};
+use crate::values::syntax::or_empty;
+use crate::values::{duration, size};
 
 /// The maximum number of rules, and of tag patterns in one of them.
 const LIST_MAX: usize = 100;
@@ -26,9 +26,9 @@ const NEWEST_MAX: usize = 10_000;
 struct Written {
     #[serde(rename = "kind")]
     _kind: serde::de::IgnoredAny,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<WrittenRule>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     quotas: Vec<WrittenQuota>,
 }
 
@@ -53,12 +53,12 @@ struct WrittenRule {
 #[serde(deny_unknown_fields)]
 struct WrittenQuota {
     repositories: String,
-    #[serde(deserialize_with = "size")]
+    #[serde(deserialize_with = "size::deserialize")]
     limit: ByteSize,
 }
 
 fn optional_duration<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
-    duration(deserializer).map(Some)
+    duration::deserialize(deserializer).map(Some)
 }
 
 /// The rules of the document.
@@ -121,6 +121,12 @@ impl RetentionRules {
         });
         let rules = rules.collect::<Result<_, _>>()?;
         Ok(Self { rules, space: SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? } })
+    }
+
+    /// The patterns for repositories, each after its place.
+    pub(super) fn patterns(&self) -> Vec<(String, String)> {
+        let rules = super::numbered("rules", &self.space.retained, |rule| &rule.repositories);
+        [rules, super::numbered("quotas", &self.space.quotas, |quota| &quota.repositories)].concat()
     }
 
     /// What is kept in a repository; `None` if no rule covers it, so that everything stays.
@@ -192,7 +198,7 @@ impl WrittenRule {
             return Err(format!("keep_tags: at most {LIST_MAX} are allowed"));
         }
         let tags: Result<Vec<_>, String> = match is_new {
-            true => keep_tags.iter().map(|pattern| patterns::compile(Names::Tags, pattern, true)).collect(),
+            true => keep_tags.iter().map(|pattern| patterns::compile(Names::Tags, pattern.trim(), true)).collect(),
             false => keep_tags.iter().flat_map(|pattern| patterns::listed(pattern)).map(kept).collect(),
         };
         let tags = tags.map_err(|reason| format!("keep_tags: {reason}"))?;
@@ -207,10 +213,6 @@ impl WrittenRule {
 fn kept(pattern: &str) -> Result<GlobMatcher, String> {
     let pattern = if patterns::check(Names::Tags, pattern).is_ok() { pattern } else { "*" };
     compile_pattern(pattern)
-}
-
-fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ByteSize, D::Error> {
-    ByteSize::deserialize(deserializer).map_err(|_| D::Error::custom("expected a size such as 50GiB"))
 }
 
 #[cfg(test)]
@@ -248,7 +250,7 @@ mod tests {
             ("{repositories: a, keep_newest: 0}", "rules[0].keep_newest: this rule would keep nothing"),
             ("{repositories: a, keep_newest: 20000}", "rules[0].keep_newest: at most"),
             ("{repositories: 'a**', keep_newest: 1}", "rules[0].repositories: ** must be"),
-            ("{repositories: a, keep_for: soon}", "is not a duration"),
+            ("{repositories: a, keep_for: soon}", "expected a duration"),
             ("{repositories: a, keep_for: 0s}", "rules[0].keep_for: must be"),
             ("{repositories: a, keep_tags: ['x/*']}", "rules[0].keep_tags: \"x/*\" matches nothing"),
             ("{repositories: a, keep_tags: ['v*, latest']}", "write \"{v*,latest}\""),

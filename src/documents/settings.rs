@@ -2,16 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{CollectUntagged, ImmutableTags, MissingContentRule, ReplicasRule, RuleSet, Rules};
-use serde::de::{Error as _, IgnoredAny};
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
-use super::patterns::{self, Names};
-use super::upstreams::Upstream;
-use super::{InvalidDocument, check_stars, registry_host};
+use super::alias::{Alias, check_alias};
+use super::upstreams::{Named, Upstream, registry_in};
+use super::{InvalidDocument, check_time, numbered, yaml};
+use crate::values::duration;
+use crate::values::patterns::{self, Names};
+use crate::values::registry_host::{self, host_of, registry_of};
+use crate::values::syntax::or_empty;
 
 /// The maximum number of copies of a blob.
 const REPLICAS_MAX: usize = 7;
@@ -22,11 +27,6 @@ const RULES_MAX: usize = 1000;
 /// The maximum number of names of this registry. Policies compare each of its images under all of them.
 const REGISTRY_NAMES_MAX: usize = 32;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// The maximum duration in settings.
-const TIME_MAX: Duration = DAY.saturating_mul(3660);
-
 /// The document. Missing fields have their defaults. In each list, the first rule that matches applies.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -35,32 +35,40 @@ pub(crate) struct Settings {
     #[serde(rename = "kind")]
     _kind: IgnoredAny,
     /// Tags that can be created, but not moved or deleted.
+    #[serde(deserialize_with = "or_empty")]
     immutable_tags: Vec<ImmutableTags>,
     /// Which manifests may name content that is not in their repository.
+    #[serde(deserialize_with = "or_empty")]
     missing_content: Vec<MissingContentRule>,
     /// Which manifests are deleted automatically when no tag points at them. By default, all are kept.
+    #[serde(deserialize_with = "or_empty")]
     collect_untagged: Vec<Untagged>,
     /// How long to keep changes, earlier versions of tags, and the manifests that these versions point at.
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "duration::deserialize")]
     history: Duration,
     /// How long a blob must be unused before it is deleted. A push must put its manifest within this time after its
     /// first blob.
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "duration::deserialize")]
     garbage_grace: Duration,
     /// Number of nodes that store the blobs of these repositories, instead of `replicas` in the configuration of the
     /// nodes. A blob in several repositories gets the highest number.
+    #[serde(deserialize_with = "or_empty")]
     replicas: Vec<ReplicasRule>,
     /// Whether a node that returns with an empty disk, and therefore with a new id, automatically replaces its old id.
     /// Only use this where no two machines can have the same name, as in a StatefulSet.
     replace_lost_nodes: bool,
     /// The names of this registry in image references: `host` or `host:port`.
+    #[serde(deserialize_with = "or_empty")]
     pub(crate) registry_names: Vec<String>,
     /// Images of other registries that this one holds copies of, for nodes that use it as a mirror.
+    #[serde(deserialize_with = "or_empty")]
     pub(crate) aliases: Vec<Alias>,
     /// Other registries, whose images are fetched and kept when a client pulls them.
-    pub(crate) upstreams: Vec<Upstream>,
+    #[serde(deserialize_with = "or_empty")]
+    pub(crate) upstreams: Arc<[Upstream]>,
     /// Custom Kubernetes resources that contain a pod template: `GROUP/RESOURCE`, with the JSON pointer to the
     /// template.
+    #[serde(deserialize_with = "or_empty")]
     pub(crate) workloads: BTreeMap<String, String>,
 }
 
@@ -71,18 +79,8 @@ struct Untagged {
     /// A glob for the repositories.
     repositories: String,
     /// How long a manifest must have had no tag. The settings must have been in force as long, too.
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "duration::deserialize")]
     after: Duration,
-}
-
-/// Maps images of another registry to repositories of this one.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Alias {
-    /// The images of the other registry: `REGISTRY/PATH/**`, with their full name, such as `docker.io/library/**`.
-    pub(crate) images: String,
-    /// The repositories in this registry: `PATH/**`.
-    pub(crate) repositories: String,
 }
 
 impl Default for Settings {
@@ -99,13 +97,20 @@ impl Default for Settings {
             replace_lost_nodes: false,
             registry_names: Vec::new(),
             aliases: Vec::new(),
-            upstreams: Vec::new(),
+            upstreams: Arc::default(),
             workloads: BTreeMap::new(),
         }
     }
 }
 
 impl Settings {
+    /// Reads a stored document.
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
+        let settings: Self = yaml(text)?;
+        Rules::new(&settings.rules()).map_err(|invalid| InvalidDocument(invalid.to_string()))?;
+        Ok(settings)
+    }
+
     /// Checks a new document: numbers must be within their limits, names must be written as in image references, and
     /// each pattern must be able to match something. Documents that are already in force are not checked, because a
     /// later release may be stricter. If one of them is restored, it `is_new` no longer, and may have patterns that match
@@ -164,36 +169,56 @@ impl Settings {
                 return Err(invalid(place, format_args!("overlap with those of upstreams[{other}]")));
             }
         }
-        self.workloads.iter().try_for_each(|(resource, pointer)| check_workload(resource, pointer))
+        self.workloads.iter().try_for_each(|(resource, pointer)| check_workload(resource, pointer, is_new))
+    }
+
+    /// The patterns for repositories, each after its place.
+    pub(super) fn patterns(&self) -> Vec<(String, String)> {
+        [
+            numbered("immutable_tags", &self.immutable_tags, |rule| &rule.repositories),
+            numbered("missing_content", &self.missing_content, |rule| &rule.repositories),
+            numbered("collect_untagged", &self.collect_untagged, |rule| &rule.repositories),
+            numbered("replicas", &self.replicas, |rule| &rule.repositories),
+        ]
+        .concat()
     }
 
     fn check_patterns(&self, is_new: bool) -> Result<(), InvalidDocument> {
-        let immutable = self.immutable_tags.iter().map(|rule| &rule.repositories).enumerate();
-        let missing = self.missing_content.iter().map(|rule| &rule.repositories).enumerate();
-        let untagged = self.collect_untagged.iter().map(|rule| &rule.repositories).enumerate();
-        let replicas = self.replicas.iter().map(|rule| &rule.repositories).enumerate();
-        let all = (immutable.map(|found| ("immutable_tags", found)))
-            .chain(missing.map(|found| ("missing_content", found)))
-            .chain(untagged.map(|found| ("collect_untagged", found)))
-            .chain(replicas.map(|found| ("replicas", found)));
-        for (list, (number, pattern)) in all {
-            let place = format_args!("{list}[{number}].repositories");
-            check_stars(pattern).map_err(|reason| invalid(place, format_args!("{pattern:?}: {reason}")))?;
-            if !is_new {
-                continue;
-            }
-            patterns::check(Names::Repositories, pattern).map_err(|reason| invalid(place, reason))?;
-            // This could be the name of a repository, but then somebody would have repeated the registry in it.
-            let own = self.registry_names.iter().find_map(|name| pattern.strip_prefix(name)?.strip_prefix('/'));
-            if let Some(path) = own {
-                return Err(invalid(place, format_args!("leave out the name of this registry: write {path:?}")));
-            }
+        for (place, pattern) in self.patterns() {
+            patterns::compile(Names::Repositories, &pattern, is_new).map_err(|reason| invalid(place, reason))?;
         }
         for (number, rule) in self.immutable_tags.iter().enumerate().filter(|_| is_new) {
             let place = format_args!("immutable_tags[{number}].tags");
             patterns::check(Names::Tags, &rule.tags).map_err(|reason| invalid(place, reason))?;
         }
         Ok(())
+    }
+
+    /// Where an image is. Container runtimes name its registry in `ns`.
+    pub(super) fn named(&self, namespace: &str, repository: &RepositoryName) -> Named {
+        let Ok(registry) = registry_of(namespace) else { return Named::Elsewhere };
+        let covering = self.upstreams.iter().filter_map(|upstream| {
+            let local = upstream.local(&registry, repository)?;
+            Some((upstream.images.len(), local))
+        });
+        // The most specific one.
+        if let Some((_, local)) = covering.max_by_key(|(length, _)| *length) {
+            return Named::Here(local);
+        }
+        let aliases = self.aliases.iter().filter(|alias| registry_in(&alias.images) == registry);
+        let is_copy = |alias: &Alias| repository.as_str().starts_with(alias.repositories.trim_end_matches("**"));
+        // Machines can be configured to ask for the copies by their own names, for example with `override_path`.
+        if self.registry_names.contains(&registry) || aliases.clone().any(is_copy) {
+            return Named::Here(repository.clone());
+        }
+        if aliases.count() > 0 || self.upstreams.iter().any(|upstream| upstream.registry() == registry) {
+            return Named::Elsewhere;
+        }
+        // Clients may use another port than images have.
+        match self.registry_names.iter().any(|name| host_of(name) == host_of(&registry)) {
+            true => Named::Here(repository.clone()),
+            false => Named::Unknown { registry, has_names: !self.registry_names.is_empty() },
+        }
     }
 
     /// The rules that every node must apply in the same way.
@@ -217,50 +242,21 @@ fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Reads a duration such as `7d` or `1h 30m`.
-pub(super) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    humantime::parse_duration(&text)
-        .map_err(|_| D::Error::custom(format_args!("{text:?} is not a duration such as 12h or 7d")))
-}
-
 fn invalid(place: impl fmt::Display, reason: impl fmt::Display) -> InvalidDocument {
     InvalidDocument(format!("{place}: {reason}"))
 }
 
-pub(super) fn check_time(place: impl fmt::Display, time: Duration) -> Result<(), InvalidDocument> {
-    match (Duration::from_secs(1)..=TIME_MAX).contains(&time) {
-        true => Ok(()),
-        false => Err(invalid(place, "must be between 1s and 10 years")),
-    }
-}
-
-/// Checks that an alias can match an image and a repository.
-pub(super) fn check_alias(alias: &Alias) -> Result<(), String> {
-    for (field, text) in [("images", &alias.images), ("repositories", &alias.repositories)] {
-        let path = text.strip_suffix("/**").filter(|path| !path.contains(['*', '?', '[', '{']));
-        path.ok_or_else(|| format!("{field}: {text:?} must be a plain path followed by /**"))?;
-    }
-    let images = alias.images.trim_end_matches("/**");
-    let (host, path) = images.split_once('/').map_or((images, None), |(host, path)| (host, Some(path)));
-    let canonical = registry_host::registry_of(host).map_err(|invalid| format!("images: {invalid}"))?;
-    if canonical != host {
-        return Err(format!("images: write {host} as {canonical}"));
-    }
-    let repository = alias.repositories.trim_end_matches("/**");
-    for (field, name) in [("images", path), ("repositories", Some(repository))] {
-        if let Some(invalid) = name.and_then(|name| name.parse::<RepositoryName>().err()) {
-            return Err(format!("{field}: {invalid}"));
-        }
-    }
-    Ok(())
-}
-
 /// Checks `GROUP/RESOURCE` and the JSON pointer (RFC 6901) to the pod template.
-fn check_workload(resource: &str, pointer: &str) -> Result<(), InvalidDocument> {
+fn check_workload(resource: &str, pointer: &str, is_new: bool) -> Result<(), InvalidDocument> {
     let is_part = |part: &str| !part.is_empty() && !part.contains(['*', ' ']);
     if resource.split('/').count() != 2 || !resource.split('/').all(is_part) {
         return Err(invalid("workloads", format_args!("{resource:?} is not GROUP/RESOURCE")));
+    }
+    let lower = resource.to_lowercase();
+    if is_new && lower != resource {
+        let plural = if lower.ends_with('s') { "" } else { "s" };
+        let advice = format!("write the resource as `kubectl api-resources` lists it, such as {lower}{plural}");
+        return Err(invalid("workloads", format_args!("{resource:?} matches nothing: {advice}")));
     }
     let mut escapes = pointer.split('~').skip(1);
     if !pointer.starts_with('/') || pointer.ends_with('/') || !escapes.all(|rest| rest.starts_with(['0', '1'])) {
@@ -315,10 +311,6 @@ mod tests {
                 r#"immutable_tags[0].repositories: "Prod/**" matches nothing"#,
             ),
             (r#"{"immutable_tags":[{"name":"a","repositories":"a","tags":"rel, v*"}]}"#, r#"write "{rel,v*}""#),
-            (
-                r#"{"registry_names":["r.example"],"replicas":[{"repositories":"r.example/a/**","replicas":1}]}"#,
-                r#"replicas[0].repositories: leave out the name of this registry: write "a/**""#,
-            ),
             (r#"{"workloads":{"rollouts":"/spec"}}"#, "workloads"),
             (r#"{"workloads":{"a/rollouts":"spec"}}"#, "workloads.a/rollouts"),
         ] {
@@ -327,6 +319,34 @@ mod tests {
         }
         let good = r#"{"aliases":[{"images":"docker.io/**","repositories":"m/**"},{"images":"quay.io/a/**","repositories":"q/**"}]}"#;
         assert_eq!(settings(good).check(true), Ok(()));
+    }
+
+    #[test]
+    fn an_image_that_no_upstream_covers_is_never_a_local_one() {
+        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        let in_force = |registry_names| Settings {
+            upstreams: [yaml(r#"{"images": "quay.io/team/**", "repositories": "quay/**"}"#).expect("an upstream")]
+                .into(),
+            aliases: vec![yaml(r#"{"images": "docker.io/**", "repositories": "mirror/**"}"#).expect("an alias")],
+            registry_names,
+            ..Settings::default()
+        };
+        let here = |name: &str| Named::Here(name.parse().expect("a name"));
+        let named = |namespace: &str, repository: &str| {
+            in_force(names(&["reg.example"])).named(namespace, &repository.parse().expect("a name"))
+        };
+        assert_eq!(named("quay.io", "team/app"), here("quay/app"));
+        assert_eq!(named("Quay.io:443", "team/app"), here("quay/app"));
+        assert_eq!(named("quay.io", "x/y"), Named::Elsewhere);
+        assert_eq!(named("docker.io", "library/nginx"), Named::Elsewhere);
+        assert_eq!(named("docker.io", "mirror/library/nginx"), here("mirror/library/nginx"));
+        assert_eq!(named("reg.example", "x/y"), here("x/y"));
+        assert_eq!(named("reg.example:5000", "x/y"), here("x/y"));
+        assert_eq!(named("not a name", "x/y"), Named::Elsewhere);
+        for (known, has_names) in [(&["reg.example"][..], true), (&[], false)] {
+            let unknown = Named::Unknown { registry: "ghcr.io".to_owned(), has_names };
+            assert_eq!(in_force(names(known)).named("ghcr.io", &"x/y".parse().expect("a name")), unknown);
+        }
     }
 
     #[test]

@@ -1,21 +1,19 @@
 //! The `upstreams` of the settings: other registries, whose images are fetched and kept when a client pulls them.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{MissingContent, MissingContentRule};
-use flotilla_raft::{DocumentName, Registry, RepositoryName};
-use flotilla_storage::StorageError;
-use parking_lot::Mutex;
 use reqwest::{Certificate, Url};
 use rustls::RootCertStore;
 use serde::Deserialize;
 
-use super::registry_host::{DOCKER_HUB, host_of, registry_of};
-use super::settings::{Alias, Settings, check_alias, check_time, duration};
-use super::yaml;
-use crate::pem::Pem;
+use super::alias::{Alias, check_alias};
+use super::{check_time, yaml};
+use crate::values::pem::Pem;
+use crate::values::registry_host::DOCKER_HUB;
+use crate::values::{credentials, duration, text, url};
 
 /// Where Docker Hub serves the images of `docker.io`.
 pub(crate) const DOCKER_HUB_URL: &str = "https://registry-1.docker.io";
@@ -25,7 +23,7 @@ pub(crate) const DOCKER_HUB_URL: &str = "https://registry-1.docker.io";
 #[serde(deny_unknown_fields)]
 pub(crate) struct Upstream {
     /// Its images: `REGISTRY/PATH/**`.
-    images: String,
+    pub(super) images: String,
     /// The repositories that keep them here: `PATH/**`.
     repositories: String,
     /// Where it is, if not at `https://REGISTRY`.
@@ -36,35 +34,17 @@ pub(crate) struct Upstream {
     /// environment variable that contains the same.
     pub(crate) credentials: Option<PathBuf>,
     /// How long a tag is served before the upstream is asked whether it has moved.
-    #[serde(default = "default_fresh_for", deserialize_with = "duration")]
+    #[serde(default = "default_fresh_for", deserialize_with = "duration::deserialize")]
     pub(crate) fresh_for: Duration,
     /// The certificates of the authority that signed the one of the registry, in PEM format.
     pub(crate) ca: Option<String>,
     /// Images are only fetched once the registry has had them for this time.
-    #[serde(default, deserialize_with = "duration")]
+    #[serde(default, deserialize_with = "duration::deserialize")]
     pub(crate) min_age: Duration,
 }
 
 fn default_fresh_for() -> Duration {
     Duration::from_secs(5 * 60)
-}
-
-/// Parses the URL of a registry.
-///
-/// # Errors
-/// It contains something else.
-pub(crate) fn registry_url(text: &str) -> Result<Url, String> {
-    let is_plain = |url: &Url| {
-        matches!(url.scheme(), "http" | "https")
-            && url.path() == "/"
-            && url.username().is_empty()
-            && url.password().is_none()
-            && url.query().is_none()
-    };
-    // The error does not repeat the text, which may contain a password.
-    Url::parse(text).ok().filter(is_plain).ok_or_else(|| {
-        "expected the URL of a registry without a path or a password, such as https://registry.example.com".to_owned()
-    })
 }
 
 impl Upstream {
@@ -84,12 +64,15 @@ impl Upstream {
         if !self.min_age.is_zero() {
             check_time("min_age", self.min_age).map_err(|invalid| invalid.to_string())?;
         }
+        if let Some(source) = self.credentials.as_ref().filter(|_| is_new) {
+            credentials::check_source(source).map_err(|reason| format!("credentials: {reason}"))?;
+        }
         self.check_ca(is_new).map_err(|reason| format!("ca: {reason}"))?;
         if self.login_url.is_some() && self.login_url().is_none() {
             return Err("login_url: expected a URL without a password, such as https://gitlab.example.com".into());
         }
         match &self.url {
-            Some(url) => registry_url(url).map(drop).map_err(|reason| format!("url: {reason}")),
+            Some(url) => url::server(url).map(drop).map_err(|reason| format!("url: {reason}")),
             None => Ok(()),
         }
     }
@@ -162,7 +145,7 @@ impl Upstream {
     /// Its URL, without a slash at the end.
     pub(crate) fn url(&self) -> String {
         match &self.url {
-            Some(url) => url.trim_end_matches('/').to_owned(),
+            Some(url) => text::bare(url).trim_end_matches('/').to_owned(),
             None if self.registry() == DOCKER_HUB => DOCKER_HUB_URL.to_owned(),
             None => format!("https://{}", self.registry()),
         }
@@ -170,8 +153,7 @@ impl Upstream {
 
     /// The URL of its login server, if the settings name one. Its path does not matter.
     pub(crate) fn login_url(&self) -> Option<Url> {
-        let url = Url::parse(self.login_url.as_ref()?).ok();
-        url.filter(|url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@'))
+        url::parse(self.login_url.as_ref()?).ok().filter(|url| !url.authority().contains('@'))
     }
 
     /// The repository at the upstream that a repository here belongs to; `None` if it does not belong to this upstream.
@@ -184,7 +166,7 @@ impl Upstream {
     }
 
     /// The repository here for one of the upstream.
-    fn local(&self, registry: &str, remote: &RepositoryName) -> Option<RepositoryName> {
+    pub(super) fn local(&self, registry: &str, remote: &RepositoryName) -> Option<RepositoryName> {
         let image = format!("{registry}/{remote}");
         let rest = image.strip_prefix(self.images.trim_end_matches("**"))?;
         format!("{}{rest}", self.repositories.trim_end_matches("**")).parse().ok()
@@ -207,109 +189,17 @@ pub(crate) enum Named {
     },
 }
 
-/// The settings about other registries.
-#[derive(Default)]
-struct InForce {
-    upstreams: Arc<[Upstream]>,
-    aliases: Vec<Alias>,
-    registry_names: Vec<String>,
-}
-
-impl InForce {
-    fn named(&self, namespace: &str, repository: &RepositoryName) -> Named {
-        let Ok(registry) = registry_of(namespace) else { return Named::Elsewhere };
-        let covering = self.upstreams.iter().filter_map(|upstream| {
-            let local = upstream.local(&registry, repository)?;
-            Some((upstream.images.len(), local))
-        });
-        // The most specific one.
-        if let Some((_, local)) = covering.max_by_key(|(length, _)| *length) {
-            return Named::Here(local);
-        }
-        let aliases = self.aliases.iter().filter(|alias| registry_in(&alias.images) == registry);
-        let is_copy = |alias: &Alias| repository.as_str().starts_with(alias.repositories.trim_end_matches("**"));
-        // Machines can be configured to ask for the copies by their own names, for example with `override_path`.
-        if self.registry_names.contains(&registry) || aliases.clone().any(is_copy) {
-            return Named::Here(repository.clone());
-        }
-        if aliases.count() > 0 || self.upstreams.iter().any(|upstream| upstream.registry() == registry) {
-            return Named::Elsewhere;
-        }
-        // Clients may use another port than images have.
-        match self.registry_names.iter().any(|name| host_of(name) == host_of(&registry)) {
-            true => Named::Here(repository.clone()),
-            false => Named::Unknown { registry, has_names: !self.registry_names.is_empty() },
-        }
-    }
-}
-
 /// The registry in a pattern such as `quay.io/team/**`.
-fn registry_in(images: &str) -> &str {
+pub(super) fn registry_in(images: &str) -> &str {
     images.split('/').next().unwrap_or_default()
 }
 
-/// The upstreams that are in force. Cheap to clone.
-#[derive(Clone, Default)]
-pub(crate) struct Upstreams(Arc<Mutex<(u64, Arc<InForce>)>>);
-
-impl Upstreams {
-    /// They are only read again after the settings have changed.
-    fn in_force(&self, registry: &Registry) -> Result<Arc<InForce>, StorageError> {
-        let changed = registry.kind_revision("settings")?;
-        let (known, in_force) = self.0.lock().clone();
-        if known == changed {
-            return Ok(in_force);
-        }
-        let name: DocumentName = "settings".parse().map_err(|error| StorageError::corrupt(format!("{error}")))?;
-        let text = registry.document_at(&name, u64::MAX - 1)?.and_then(|(_, version)| version.text);
-        let in_force = match text.map(|text| yaml::<Settings>(&text)).transpose() {
-            Ok(settings) => {
-                let Settings { upstreams, aliases, registry_names, .. } = settings.unwrap_or_default();
-                InForce { upstreams: upstreams.into(), aliases, registry_names }
-            }
-            Err(error) => {
-                tracing::error!(%error, "this release does not understand the settings, so it fetches no images");
-                InForce::default()
-            }
-        };
-        let in_force = Arc::new(in_force);
-        *self.0.lock() = (changed, in_force.clone());
-        Ok(in_force)
-    }
-
-    /// All of them.
-    ///
-    /// # Errors
-    /// Damaged data.
-    pub(crate) fn all(&self, registry: &Registry) -> Result<Arc<[Upstream]>, StorageError> {
-        Ok(self.in_force(registry)?.upstreams.clone())
-    }
-
-    /// The upstream of a repository, and its name there.
-    ///
-    /// # Errors
-    /// Damaged data.
-    pub(crate) fn of(
-        &self,
-        registry: &Registry,
-        repository: &RepositoryName,
-    ) -> Result<Option<(Upstream, RepositoryName)>, StorageError> {
-        let all = self.all(registry)?;
-        Ok(all.iter().find_map(|upstream| Some((upstream.clone(), upstream.remote(repository)?))))
-    }
-
-    /// Where an image is. Container runtimes name its registry in `ns`.
-    ///
-    /// # Errors
-    /// Damaged data.
-    pub(crate) fn named(
-        &self,
-        registry: &Registry,
-        namespace: &str,
-        repository: &RepositoryName,
-    ) -> Result<Named, StorageError> {
-        Ok(self.in_force(registry)?.named(namespace, repository))
-    }
+/// Whether settings that cannot be read as a whole have an upstream for this repository.
+pub(super) fn mentions(settings: &str, repository: &RepositoryName) -> bool {
+    let settings: serde_json::Value = yaml(settings).unwrap_or_default();
+    let mut patterns =
+        settings["upstreams"].as_array().into_iter().flatten().filter_map(|one| one["repositories"].as_str());
+    patterns.any(|pattern| repository.as_str().starts_with(pattern.trim_end_matches("**")))
 }
 
 #[cfg(test)]
@@ -332,32 +222,6 @@ mod tests {
         assert_eq!(all.remote(&name("f/docker.io/nginx")), Some(name("library/nginx")));
         assert_eq!(all.remote(&name("f/docker.io/bitnami/nginx")), Some(name("bitnami/nginx")));
         assert_eq!((hub.registry(), &*hub.url()), ("docker.io", "https://registry-1.docker.io"));
-    }
-
-    #[test]
-    fn an_image_that_no_upstream_covers_is_never_a_local_one() {
-        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let in_force = |registry_names| InForce {
-            upstreams: [upstream(r#"{"images": "quay.io/team/**", "repositories": "quay/**"}"#)].into(),
-            aliases: vec![yaml(r#"{"images": "docker.io/**", "repositories": "mirror/**"}"#).expect("an alias")],
-            registry_names,
-        };
-        let here = |name: &str| Named::Here(name.parse().expect("a name"));
-        let named = |namespace: &str, repository: &str| {
-            in_force(names(&["reg.example"])).named(namespace, &repository.parse().expect("a name"))
-        };
-        assert_eq!(named("quay.io", "team/app"), here("quay/app"));
-        assert_eq!(named("Quay.io:443", "team/app"), here("quay/app"));
-        assert_eq!(named("quay.io", "x/y"), Named::Elsewhere);
-        assert_eq!(named("docker.io", "library/nginx"), Named::Elsewhere);
-        assert_eq!(named("docker.io", "mirror/library/nginx"), here("mirror/library/nginx"));
-        assert_eq!(named("reg.example", "x/y"), here("x/y"));
-        assert_eq!(named("reg.example:5000", "x/y"), here("x/y"));
-        assert_eq!(named("not a name", "x/y"), Named::Elsewhere);
-        for (known, has_names) in [(&["reg.example"][..], true), (&[], false)] {
-            let unknown = Named::Unknown { registry: "ghcr.io".to_owned(), has_names };
-            assert_eq!(in_force(names(known)).named("ghcr.io", &"x/y".parse().expect("a name")), unknown);
-        }
     }
 
     #[test]

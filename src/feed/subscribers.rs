@@ -4,12 +4,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use flotilla_raft::rules::{GlobError, GlobMatcher, glob};
+use flotilla_raft::rules::GlobMatcher;
 use flotilla_raft::{Change, Place, RepositoryName};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::event::Message;
+use crate::values::patterns;
 
 /// The maximum number of watchers per node.
 const WATCHERS_MAX: usize = 10_000;
@@ -31,10 +32,10 @@ impl RepositoryFilter {
     ///
     /// # Errors
     /// The text is not a valid glob.
-    pub(crate) fn parse(pattern: &str) -> Result<Self, GlobError> {
+    pub(crate) fn parse(pattern: &str) -> Result<Self, String> {
         match pattern.parse() {
             Ok(name) => Ok(Self::Repository(name)),
-            Err(_) => Ok(Self::Pattern(pattern.into(), glob(pattern)?)),
+            Err(_) => Ok(Self::Pattern(pattern.into(), patterns::filter(pattern)?)),
         }
     }
 

@@ -26,6 +26,10 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
         found.extend(certificate.as_ref().and_then(|certificate| certificate_expiry(setting, certificate)));
     }
     found.extend(node.guard.access().refusals().problems());
+    let remedy = "Correct it, check with `flotilla check-config`, and restart the node";
+    found.extend(
+        node.config.flaws.iter().map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
+    );
     found.extend(upstreams(node));
     found.extend(tasks::failing(node));
     found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()

@@ -19,6 +19,10 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
         let remedy = format!("Get a new one with `flotilla robot token {name}`, or run `flotilla delete robot/{name}`");
         found.push(Problem::new(ProblemKind::RobotExpiring, &robot, message, remedy));
     }
+    for (name, flaw) in node.documents.flaws(node.consensus.registry())? {
+        let remedy = format!("Correct what `flotilla get {name}` prints, and apply it again");
+        found.push(Problem::new(ProblemKind::DocumentIneffective, &name, format!("{name}: {flaw}"), remedy));
+    }
     found.extend(node.consensus.upgrade_waits_for().map(|reason| {
         let remedy =
             "Once all nodes run the new release, `flotilla cluster upgrade` completes it; then none can go back";

@@ -25,9 +25,9 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::blocking::blocking;
 use crate::config::TlsFiles;
-use crate::pem;
 use crate::secret::ClusterSecret;
 use crate::timestamp::{now, rfc3339};
+use crate::values::pem;
 
 /// How often to check the files for changes. Kubernetes replaces symbolic links, which file events do not report.
 const LOOK_EACH: Duration = Duration::from_secs(10);

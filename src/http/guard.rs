@@ -113,7 +113,7 @@ impl Guard {
         config: &Config,
         certificate: Option<Arc<PortCertificate>>,
     ) -> Self {
-        let mirror = Mirror::new(consensus.clone(), config, certificate);
+        let mirror = Mirror::new(consensus.clone(), access.documents().upstreams(), config, certificate);
         Self {
             consensus,
             readiness,

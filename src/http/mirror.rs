@@ -16,8 +16,9 @@ use reqwest::Url;
 
 use super::certificate::PortCertificate;
 use crate::config::Config;
-use crate::documents::registry_host::host_of;
-use crate::documents::upstreams::{Named, Upstreams};
+use crate::documents::in_force::Upstreams;
+use crate::documents::upstreams::Named;
+use crate::values::registry_host::host_of;
 
 /// The most registries that the log mentions. Any client can send another name.
 const REPORTED_MAX: usize = 50;
@@ -33,9 +34,14 @@ pub(super) struct Mirror {
 }
 
 impl Mirror {
-    pub(super) fn new(consensus: Consensus, config: &Config, certificate: Option<Arc<PortCertificate>>) -> Self {
+    pub(super) fn new(
+        consensus: Consensus,
+        upstreams: Upstreams,
+        config: &Config,
+        certificate: Option<Arc<PortCertificate>>,
+    ) -> Self {
         let names = config.tls.names.iter().map(|name| name.to_lowercase()).collect();
-        Self { upstreams: Upstreams::default(), consensus, names, certificate, reported: Mutex::default() }
+        Self { upstreams, consensus, names, certificate, reported: Mutex::default() }
     }
 
     /// The repository here; `None` if the image belongs to another registry, and no upstream covers it. `url` is the one

@@ -10,7 +10,6 @@ pub(crate) mod last_hour;
 pub(crate) mod memory;
 mod mirror;
 mod origin;
-pub(crate) mod pace;
 pub(crate) mod readiness;
 pub(crate) mod record;
 pub(crate) mod request;

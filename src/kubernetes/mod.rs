@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::documents::access::Permission;
-use crate::pem;
+use crate::values::pem;
 pub(crate) use controller::Controller;
 pub(crate) use events::Notice;
 pub(crate) use installation::Installation;

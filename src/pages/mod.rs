@@ -26,10 +26,9 @@ use maud::{DOCTYPE, Markup, html};
 use serde_json::Value;
 
 use crate::access::Client;
+use crate::blocking::blocking;
 use crate::documents::access::Permission;
-use crate::documents::settings::Settings;
-use crate::documents::yaml;
-use crate::http::error::{HttpError, blocking_http};
+use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::guard::{Guard, PAGE_CHALLENGE};
 use crate::http::request::{client, query};
@@ -320,12 +319,8 @@ fn is_plain(request: &HttpRequest) -> bool {
 
 /// The name of this registry in images: the one that the client used, unless `registry_names` only has others.
 async fn host(node: &Node, request: &HttpRequest) -> String {
-    let registry = node.consensus.registry().clone();
-    let named = blocking_http(move || {
-        let name = "settings".parse().map_err(|_| HttpError::internal())?;
-        let settings = registry.document_at(&name, NOW)?.and_then(|(_, version)| yaml::<Settings>(&version.text?).ok());
-        Ok::<_, HttpError>(settings.map(|settings| settings.registry_names))
-    });
+    let (documents, registry) = (node.documents.clone(), node.consensus.registry().clone());
+    let named = blocking(move || Some(documents.settings(&registry).ok()?.registry_names.clone()));
     let names = named.await.ok().flatten().unwrap_or_default();
     let used = public_url(request).split_once("://").map_or_else(String::new, |(_, host)| host.to_owned());
     names.first().filter(|_| !names.contains(&used)).cloned().unwrap_or(used)

@@ -17,9 +17,8 @@ use crate::admission::metrics::Denial;
 use crate::api::access::{ExplainedAccess, explain};
 use crate::api::report;
 use crate::api::repositories::QuotaUse;
-use crate::documents::access::{AccessRules, Permission};
+use crate::documents::access::Permission;
 use crate::documents::account::{Robot, is_account};
-use crate::documents::retention::RetentionRules;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
@@ -255,20 +254,16 @@ pub(super) async fn of_repository(
     let own = own.into_iter().find(|permission| client.may(*permission, Some(&repository)));
     let own = own.map_or_else(String::new, |permission| permission.to_string());
     let untagged_ms = node.consensus.rules().untagged_after_ms(&repository);
-    let registry = node.consensus.registry().clone();
+    let (documents, registry) = (node.documents.clone(), node.consensus.registry().clone());
     // The use of a quota includes other repositories, so it is only shown to those whom it limits.
     let sees_quotas = sees_all || client.may(Permission::Push, Some(&repository));
     let rules = node.consensus.rules();
     let is_cached = node.fetcher.check_push(&repository).is_err();
     let (clients, reason, quotas) = blocking_http(move || {
         let quotas = QuotaUse::of(&registry, rules.quotas(&repository).filter(|_| sees_quotas))?;
-        let text = |kind: &str| {
-            let name = kind.parse::<DocumentName>().map_err(|error| StorageError::corrupt(error.to_string()))?;
-            Ok::<_, StorageError>(registry.document_at(&name, NOW)?.and_then(|(_, version)| version.text))
-        };
-        // Documents are checked before they are stored.
-        let access = text("access")?.and_then(|text| AccessRules::parse(&text).ok()).unwrap_or_default();
-        let retention = text("retention")?.and_then(|text| RetentionRules::parse(&text).ok()).unwrap_or_default();
+        let access = documents.access(&registry)?;
+        // Unreadable rules delete nothing.
+        let retention = documents.retention(&registry).unwrap_or_default().content;
         let clients = access.clients(&repository).map(|(who, may)| {
             let who: Vec<_> =
                 who.iter().map(|who| if who == "anonymous" { "everyone" } else { who.as_str() }).collect();

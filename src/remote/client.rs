@@ -10,12 +10,12 @@ use reqwest::redirect::Policy;
 use reqwest::{Method, Response, StatusCode, Url};
 
 use super::addresses::Addresses;
-use super::credentials::credentials;
 use super::login::{Authorization, Logins, token_url};
 use super::outages::Outages;
 use super::response::{ANSWER_MAX, RESPONSE_TIMEOUT, accepted, read, refused, unreachable};
 use super::{Metrics, RemoteError};
 use crate::documents::upstreams::Upstream;
+use crate::values::credentials::{DockerConfig, NoCredentials};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -112,7 +112,12 @@ impl RemoteClient {
         if wants_login(&answer) && is_elsewhere(&answer) {
             answer = self.send_anonymously(request, &answer).await?;
         }
-        accepted(answer, upstream, image).await
+        let unused =
+            if wants_login(&answer) { password(request).await.ok().flatten().and_then(Result::err) } else { None };
+        accepted(answer, upstream, image).await.map_err(|error| match unused {
+            Some(reason) => RemoteError { message: format!("{error} (asked anonymously, because {reason})"), ..error },
+            None => error,
+        })
     }
 
     async fn attempt(
@@ -169,7 +174,7 @@ impl RemoteClient {
         refusal: &Response,
     ) -> Result<Option<Authorization>, RemoteError> {
         let failed = |error| self.cannot_log_in(request.upstream, &error);
-        let password = password(request).await.map_err(failed)?;
+        let password = password(request).await.map_err(failed)?.and_then(Result::ok);
         match token_url(refusal, Some(&request.scope)).map_err(failed)? {
             Some(realm) => self.token(request, realm, password).await.map(Some),
             None => Ok(password),
@@ -243,10 +248,10 @@ fn wants_login(answer: &Response) -> bool {
     answer.status() == StatusCode::UNAUTHORIZED
 }
 
-/// The credentials for a request, if there are any.
-async fn password(request: &RemoteRequest<'_>) -> anyhow::Result<Option<Authorization>> {
+/// The credentials for a request; `None` if the upstream has no file of them.
+async fn password(request: &RemoteRequest<'_>) -> anyhow::Result<Option<Result<Authorization, NoCredentials>>> {
     let Some(file) = request.upstream.credentials.clone() else { return Ok(None) };
     let image = format!("{}/{}", request.upstream.registry(), request.image);
-    let found = tokio::task::spawn_blocking(move || credentials(&file, &image)).await??;
-    Ok(found.as_deref().map(Authorization::basic))
+    let found = tokio::task::spawn_blocking(move || DockerConfig::read(&file)).await??.basic(&image);
+    Ok(Some(found.map(|basic| Authorization::basic(&basic))))
 }

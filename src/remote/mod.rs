@@ -7,7 +7,6 @@
 
 mod addresses;
 mod client;
-pub(crate) mod credentials;
 mod error;
 mod lists;
 mod login;

@@ -22,7 +22,7 @@ use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use crate::pem::{self, Pem, SECRET_LINE};
+use crate::values::pem::{self, Pem, SECRET_LINE};
 
 /// The most secret lines in a file. A rotation needs two.
 const LINES_MAX: usize = 8;
@@ -84,7 +84,7 @@ impl Secret {
             "the certificate authority at the end is missing or damaged: copy the file again from another node";
         let pem = Pem::parse(text.as_ref()).ok().context(incomplete)?;
         let (mut peers, mut signing) = (Vec::new(), Vec::new());
-        for (number, line) in &pem.others {
+        for (number, line) in pem.others.iter().filter(|(_, line)| !line.starts_with('#')) {
             let secret = decode(SECRET_LINE, line).with_context(|| {
                 format!("line {number} is damaged or not a secret line: copy the file again from another node")
             })?;
@@ -120,6 +120,9 @@ impl Secret {
                 .cloned()
                 .collect()
         };
+        if let Some(name) = valid.iter().find(|name| !name.is_ascii()) {
+            crate::values::name::dns(name).map_err(|reason| anyhow::anyhow!("tls.names: {name:?}: {reason}"))?;
+        }
         let (key, now) = (KeyPair::generate()?, SystemTime::now());
         let mut certificate = CertificateParams::new(valid)?;
         certificate.distinguished_name.push(DnType::CommonName, "Flotilla registry");

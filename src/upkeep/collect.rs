@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::Upkeep;
 use super::retention::NOTICE;
 use crate::blocking::blocking;
+use crate::documents::in_force::DocumentError;
 
 /// How often the leader checks whether something is due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -44,6 +45,9 @@ pub(crate) enum CollectError {
     /// It is not known which images run in Kubernetes, so none was deleted.
     #[error("cannot find out which images run in Kubernetes: {0:#}")]
     Kubernetes(anyhow::Error),
+    /// It is not known what the rules keep, so nothing was deleted.
+    #[error(transparent)]
+    Document(#[from] DocumentError),
 }
 
 impl Upkeep {
@@ -79,17 +83,16 @@ impl Upkeep {
         }
         self.report_pulls().await;
         let (mut count, mut after) = (0, None::<RepositoryName>);
-        let in_force = self.current_rules().await?;
-        let is_noticed = self.is_in_force_for(&in_force, notice);
-        let retention = in_force.rules;
-        let in_use = match self.in_use().await {
-            Ok(in_use) => Arc::new(in_use),
+        let (in_force, in_use) = match futures::try_join!(self.current_rules(), self.in_use()) {
+            Ok(known) => known,
             // Everything else can still be collected.
             Err(error) => {
                 tracing::warn!(%error, "images without a tag are not deleted");
                 return Ok(0);
             }
         };
+        let is_noticed = self.is_in_force_for(&in_force, notice);
+        let (retention, in_use) = (in_force.content, Arc::new(in_use));
         loop {
             let (upkeep, last, retention, in_use) = (self.clone(), after.clone(), retention.clone(), in_use.clone());
             let page = blocking(move || {

@@ -64,10 +64,8 @@ impl Upkeep {
     pub(crate) async fn in_use(&self) -> Result<InUse, CollectError> {
         let Some(installation) = &self.own.installation else { return Ok(InUse::default()) };
         let references = installation.images().await.map_err(CollectError::Kubernetes)?;
-        let registry = self.blobs.consensus().registry().clone();
-        let settings = blocking(move || registry.document_at(&"settings".parse().expect("a valid name"), u64::MAX));
-        let text = settings.await??.and_then(|(_, version)| version.text);
-        let rules = text.and_then(|text| ImageRules::parse(&text).ok()).unwrap_or_default();
+        let (documents, registry) = (self.documents().clone(), self.blobs.consensus().registry().clone());
+        let rules = blocking(move || documents.settings(&registry).map(|settings| ImageRules::of(&settings))).await??;
         Ok(InUse::of(references, &rules))
     }
 }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use flotilla_raft::Tasks;
 
 use crate::blobs::Blobs;
+use crate::documents::in_force::InForce;
 use crate::kubernetes::Installation;
 use byte_rate::Rate;
 use scrub::Scrub;
@@ -38,22 +39,28 @@ struct Own {
     /// Held while all files are compared with the state, so that this happens only once at a time.
     walking: tokio::sync::Mutex<()>,
     pulls: Pulls,
+    documents: InForce,
     /// Knows which images run in Kubernetes, if this node is part of an installation there.
     installation: Option<Installation>,
 }
 
 impl Upkeep {
     /// Nothing runs until [`Upkeep::start`].
-    pub(crate) fn new(blobs: Blobs, installation: Option<Installation>) -> Self {
+    pub(crate) fn new(blobs: Blobs, documents: InForce, installation: Option<Installation>) -> Self {
         let config = blobs.config();
         let own = Own {
             repair_rate: Rate::new(config.repair_rate.as_u64()),
             scrub: Scrub::new(&config.data_dir, config.scrub_period),
             walking: tokio::sync::Mutex::default(),
             pulls: Pulls::default(),
+            documents,
             installation,
         };
         Self { blobs, own: Arc::new(own) }
+    }
+
+    pub(crate) fn documents(&self) -> &InForce {
+        &self.own.documents
     }
 
     /// Starts the background tasks.

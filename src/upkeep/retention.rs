@@ -5,15 +5,14 @@ use std::collections::{BinaryHeap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{
-    Command, Condition, DocumentVersion, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, actor,
-};
+use flotilla_raft::{Command, Condition, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, actor};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::in_use::InUse;
 use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
+use crate::documents::in_force::Versioned;
 use crate::documents::retention::{Kept, RetentionRules};
 
 /// Changed rules delete nothing by themselves before this time has passed, so that a mistake can be noticed.
@@ -64,34 +63,10 @@ pub(crate) struct Expired {
     pub(crate) untagged_total: u64,
 }
 
-/// The retention rules, with the revision of their document and the time when they were set, in milliseconds since the
-/// Unix epoch.
-#[derive(Default)]
-pub(super) struct InForce {
-    pub(super) rules: Arc<RetentionRules>,
-    revision: u64,
-    since_ms: u64,
-}
-
 impl Upkeep {
-    /// The retention rules in force. Blocks.
-    fn retention_rules(&self) -> Result<InForce, StorageError> {
-        let name = "retention/default".parse().expect("a valid name");
-        let found = self.blobs.consensus().registry().document_at(&name, u64::MAX)?;
-        let Some((revision, DocumentVersion { text: Some(text), time_ms, .. })) = found else {
-            return Ok(InForce::default());
-        };
-        // Without rules, nothing is deleted.
-        let rules = RetentionRules::parse(&text).unwrap_or_else(|error| {
-            tracing::error!(%error, "this release does not understand the retention rules");
-            RetentionRules::default()
-        });
-        Ok(InForce { rules: Arc::new(rules), revision, since_ms: time_ms })
-    }
-
-    pub(super) async fn current_rules(&self) -> Result<InForce, StorageError> {
+    pub(super) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
         let upkeep = self.clone();
-        blocking(move || upkeep.retention_rules()).await?
+        Ok(blocking(move || upkeep.documents().retention(upkeep.blobs.consensus().registry())).await??)
     }
 
     /// The tags that no rule keeps now, with up to `limit` of them in the list.
@@ -100,7 +75,7 @@ impl Upkeep {
     /// Damaged data.
     pub(crate) async fn expired_tags(&self, limit: usize) -> Result<Expired, CollectError> {
         let in_force = self.current_rules().await?;
-        self.expired_by(in_force.rules, limit).await
+        self.expired_by(in_force.content, limit).await
     }
 
     async fn expired_by(&self, rules: Arc<RetentionRules>, limit: usize) -> Result<Expired, CollectError> {
@@ -141,10 +116,10 @@ impl Upkeep {
         self.delete_expired_by(in_force).await
     }
 
-    async fn delete_expired_by(&self, in_force: InForce) -> Result<u64, CollectError> {
+    async fn delete_expired_by(&self, in_force: Versioned<RetentionRules>) -> Result<u64, CollectError> {
         let mut deleted = 0;
         loop {
-            let found = self.expired_by(in_force.rules.clone(), FOUND_MAX).await?;
+            let found = self.expired_by(in_force.content.clone(), FOUND_MAX).await?;
             let mut round = 0;
             for tags in found.tags.chunks(ONE_ENTRY) {
                 let changed_at = self.blobs.consensus().registry().kind_revision("retention")?;
@@ -195,7 +170,7 @@ impl Upkeep {
         Ok(changes.len() as u64)
     }
 
-    pub(super) fn is_in_force_for(&self, rules: &InForce, time: Duration) -> bool {
+    pub(super) fn is_in_force_for(&self, rules: &Versioned<RetentionRules>, time: Duration) -> bool {
         let known_ms = self.blobs.consensus().now_ms().saturating_sub(rules.since_ms);
         Duration::from_millis(known_ms) >= time
     }

@@ -30,7 +30,8 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::blobs::placement;
-use crate::documents::upstreams::{Upstream, Upstreams};
+use crate::documents::in_force::Upstreams;
+use crate::documents::upstreams::Upstream;
 use crate::http::error::{Code, HttpError};
 use crate::oci::Oci;
 use crate::remote::{Metrics, Observed, RemoteClient, RemoteError, RemoteRepository};
@@ -103,10 +104,10 @@ impl Cached {
 impl Fetcher {
     pub(crate) fn new(oci: Arc<Oci>, upkeep: Upkeep) -> Self {
         Self(Arc::new(FetcherInner {
+            upstreams: upkeep.documents().upstreams(),
             oci,
             upkeep,
             full: tokio::sync::Mutex::default(),
-            upstreams: Upstreams::default(),
             client: Mutex::default(),
             observed: Observed::default(),
             lists: Lists::default(),

@@ -63,7 +63,7 @@ pub struct Digest {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseDigestError {
     /// The text does not have the form `algorithm:hex`, or the hex part has the wrong length or upper-case letters.
-    #[error("not a digest of the form algorithm:hex")]
+    #[error("not a digest: expected sha256: and 64 hexadecimal digits in lower case")]
     Malformed,
     /// The text is valid according to the specification, but the algorithm is not supported.
     #[error("digest algorithm {0} is not supported")]

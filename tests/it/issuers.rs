@@ -84,7 +84,8 @@ fn tokens_of_an_issuer_are_passwords() -> Result<()> {
         let documents = format!(
             "kind: issuer
 name: corp
-url: {}
+# Its tokens have no slash at the end.
+url: {}/
 audience: {AUDIENCE}
 groups: [{{name: payments, claims: {{teams: payments}}}}]
 ---
@@ -138,7 +139,10 @@ async fn refuses_forged_tokens(cluster: &Cluster, issuer: &Issuer, valid: &str) 
         (forged(valid, &header("ES256", key), |_| {})?, "is invalid"),
         (forged(valid, &header("PS256", key), |_| {})?, "is invalid"),
         (forged(valid, &head, |claims| claims["sub"] = json!("root"))?, "is invalid"),
-        (forged(valid, &head, |claims| claims["iss"] = json!("https://evil.example"))?, "issuer is unknown"),
+        (
+            forged(valid, &head, |claims| claims["iss"] = json!("https://evil.example"))?,
+            "issuer is unknown here: https://evil.example",
+        ),
     ]
     .into_iter()
     .enumerate()

@@ -53,3 +53,4 @@ mod surface;
 mod tags;
 mod uploads;
 mod upstreams;
+mod values;

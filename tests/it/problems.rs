@@ -243,3 +243,23 @@ fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
         views.lose(cluster, "secrets_differ").await
     })
 }
+
+#[test]
+fn what_an_upgrade_leaves_to_do() -> Result<()> {
+    let Some(former) = chaos_tests::tools::former()? else { return Ok(()) };
+    on(Options { binary: Some(former), ..one_node() }, async |cluster, views| {
+        let settings = |tags: &str| format!("kind: settings\nimmutable_tags: [{{repositories: '**', tags: '{tags}'}}]");
+        views.client.apply(&settings("v*, latest")).await?;
+        cluster.node(0).set_program(&binary()?);
+        restart(cluster, &[("--audit-max-size", "10")])?;
+        views.show(cluster, "document_ineffective", "immutable_tags[0].tags").await?;
+        views.show(cluster, "setting_ineffective", "audit.max_size").await?;
+        views.show(cluster, "upgrade_waiting", "Warning upgrade_waiting").await?;
+        views.client.apply(&settings("v*")).await?;
+        views.client.post("/api/v1/cluster/upgrade").await?.expect(&[204])?;
+        views.lose(cluster, "document_ineffective").await?;
+        views.lose(cluster, "upgrade_waiting").await?;
+        restart(cluster, &[("--audit-max-size", "10MiB")])?;
+        views.lose(cluster, "setting_ineffective").await
+    })
+}

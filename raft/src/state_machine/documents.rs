@@ -34,6 +34,9 @@ pub(super) fn change(
             Some(DocumentCondition::At(expected)) if expected != current => {
                 return Ok(Err(Refusal::DocumentChanged { name: name.clone(), current }));
             }
+            Some(DocumentCondition::UnchangedSince(since)) if last_change(state, name)? > since => {
+                return Ok(Err(Refusal::DocumentChanged { name: name.clone(), current }));
+            }
             Some(DocumentCondition::FirstOfKind) if state.exists(&keys::kind_revision(name.kind()))? => {
                 return Ok(Ok(Outcome::Done));
             }
@@ -100,6 +103,11 @@ fn revision(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError>
         Some((key, row)) if !is_deleted(&row)? => keys::revision_of_version(&key),
         _ => Ok(0),
     }
+}
+
+/// The revision at which a document was last put or deleted; 0 if it never was.
+fn last_change(state: &State<'_>, name: &DocumentName) -> Result<u64, StorageError> {
+    state.first_after(&keys::document(name), None)?.map_or(Ok(0), |(key, _)| keys::revision_of_version(&key))
 }
 
 /// Whether a stored row says that the document was deleted. Such a row is never a long one.

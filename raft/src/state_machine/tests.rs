@@ -121,10 +121,13 @@ fn condition(word: Option<&&str>) -> Option<Condition> {
     }
 }
 
-/// A revision, `first`, or `-`.
+/// A revision, `since:REVISION`, `first`, or `-`.
 fn at(word: &str) -> Option<DocumentCondition> {
     match word {
         "first" => Some(DocumentCondition::FirstOfKind),
+        word if word.starts_with("since:") => {
+            word["since:".len()..].parse().ok().map(DocumentCondition::UnchangedSince)
+        }
         word => word.parse().ok().map(DocumentCondition::At),
     }
 }
@@ -505,6 +508,7 @@ proptest::proptest! {
 #[test]
 fn documents_keep_their_versions() {
     check("documents");
+    check("unchanged");
 }
 
 #[test]

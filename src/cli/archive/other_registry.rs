@@ -19,11 +19,11 @@ use serde::de::DeserializeOwned;
 use super::layout::{Descriptor, REFERENCE};
 use super::missing::Missing;
 use crate::cli::api::{self, Failure, GaveUp, PATIENCE};
-use crate::documents::upstreams::{Upstream, registry_url};
+use crate::documents::upstreams::Upstream;
 use crate::oci::extract::Reference;
 use crate::oci::manifest_document::is_index;
-use crate::remote::credentials::credentials as read_credentials;
 use crate::remote::{Observed, Paged, RemoteClient, RemoteError, RemoteManifest, RemoteReferrer, RemoteRepository};
+use crate::values::credentials::DockerConfig;
 
 /// How many tags are looked up at a time.
 const LOOKUPS: usize = 16;
@@ -64,9 +64,10 @@ impl OtherRegistry {
     /// # Errors
     /// The URL is invalid.
     pub(super) fn open(url: &str, credentials: Option<PathBuf>, missing: Missing) -> anyhow::Result<Self> {
-        let url = registry_url(url).map_err(|reason| anyhow!("{reason}; choose images with --repository"))?;
+        let url =
+            crate::values::url::server(url).map_err(|reason| anyhow!("{reason}; choose images with --repository"))?;
         if let Some(file) = &credentials {
-            read_credentials(file, "").context("--credentials")?;
+            DockerConfig::read(file).context("--credentials")?;
         }
         let upstream = Upstream::at(&url, credentials);
         Ok(Self {

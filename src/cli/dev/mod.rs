@@ -118,7 +118,7 @@ impl NodeCommand {
 }
 
 fn away(text: &str) -> anyhow::Result<Duration> {
-    let duration = humantime::parse_duration(text).ok().context("expected a duration such as 5s")?;
+    let duration = crate::cli::input::duration(text).ok().context("expected a duration such as 5s")?;
     ensure!(duration <= AWAY_MAX, "must be at most 5m");
     Ok(duration)
 }

@@ -90,7 +90,7 @@ impl Drill {
 }
 
 fn duration(text: &str) -> anyhow::Result<Duration> {
-    let duration = humantime::parse_duration(text).ok().context("expected a duration such as 10s")?;
+    let duration = crate::cli::input::duration(text).ok().context("expected a duration such as 10s")?;
     ensure!((SHORTEST..=LONGEST).contains(&duration), "must be from 1s to 5m");
     Ok(duration)
 }

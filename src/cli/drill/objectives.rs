@@ -89,8 +89,8 @@ impl FromStr for Objective {
         let name = Name::ALL.into_iter().find(|known| known.text() == name);
         let name = name.ok_or_else(|| format!("unknown objective; {}", known()))?;
         let limit = if name.is_time() {
-            let time = humantime::parse_duration(value);
-            Limit::Time(time.map_err(|error| format!("{value:?} is not a duration such as 5s ({error}); {}", known()))?)
+            let time = crate::cli::input::duration(value);
+            Limit::Time(time.map_err(|error| format!("{value:?} is not a duration: {error}; {}", known()))?)
         } else {
             // `parse` would also accept a sign.
             let count = value.parse().ok().filter(|_| value.bytes().all(|digit| digit.is_ascii_digit()));

@@ -8,8 +8,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use flotilla_storage::durable_file;
 
-use crate::documents::registry_host::DOCKER_HUB;
 use crate::documents::upstreams::DOCKER_HUB_URL;
+use crate::values::registry_host::DOCKER_HUB;
 
 /// The first line of each file. Files without it belong to somebody else.
 const MARK: &str = "# Written by `flotilla node-setup`, which overwrites changes.\n";

@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::output::say;
-use crate::pem;
+use crate::values::{pem, registry_host, text, url};
 use containerd::{Containerd, below};
 use files::Setup;
 
@@ -43,7 +43,7 @@ pub(super) struct NodeSetup {
     registries: Vec<String>,
 
     /// URL of a node. May be repeated
-    #[arg(long = "mirror", value_name = "URL", required_unless_present = "remove", value_parser = mirror)]
+    #[arg(long = "mirror", value_name = "URL", required_unless_present = "remove", value_parser = url::server)]
     mirrors: Vec<Url>,
 
     /// The CA certificate of the nodes, as `flotilla ca` prints it; default: the system's authorities
@@ -174,13 +174,20 @@ fn address(url: &Url) -> String {
 
 /// Parses the name of a registry, which becomes the name of a directory.
 fn registry(text: &str) -> Result<String, String> {
-    let allowed = |letter: char| letter.is_ascii_alphanumeric() || ".-:[]".contains(letter);
-    let is_name =
-        text.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[') && text.chars().all(allowed);
-    is_name.then(|| text.to_owned()).ok_or_else(|| "must be a name such as registry.example.com:5000".to_owned())
+    let text = text::bare(text);
+    let name = registry_host::registry_of(text).map_err(|_| "must be a name such as registry.example.com:5000")?;
+    // containerd looks for the name as images write it, so a port stays.
+    Ok(if name == registry_host::DOCKER_HUB { name } else { text.to_lowercase() })
 }
 
-fn mirror(text: &str) -> Result<Url, String> {
-    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.path() == "/");
-    url.ok_or_else(|| "must be a URL without a path, such as https://n1.example:5000".to_owned())
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_registry_gets_the_name_that_containerd_looks_for() {
+        for (text, name) in
+            [("Docker.io", "docker.io"), ("index.docker.io", "docker.io"), ("a.example:443", "a.example:443")]
+        {
+            assert_eq!(super::registry(text).as_deref(), Ok(name));
+        }
+    }
 }

@@ -48,7 +48,9 @@ fn case_folders(folder: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
     }
     let entries = folder.read_dir().with_context(|| format!("cannot read {}", folder.display()))?;
     let paths: std::io::Result<Vec<_>> = entries.map(|entry| entry.map(|entry| entry.path())).collect();
-    let mut folders: Vec<_> = paths?.into_iter().filter(|path| path.is_dir()).map(|path| (name(&path), path)).collect();
+    // A case whose request is missing must fail.
+    let is_case = |path: &PathBuf| ["request.json", "response.json"].iter().any(|file| path.join(file).exists());
+    let mut folders: Vec<_> = paths?.into_iter().filter(is_case).map(|path| (name(&path), path)).collect();
     folders.sort();
     ensure!(
         !folders.is_empty(),

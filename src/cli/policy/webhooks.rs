@@ -11,7 +11,7 @@ use crate::cli::documents::texts;
 use crate::cli::output::say;
 use crate::documents::settings::Settings;
 use crate::documents::yaml;
-use crate::pem;
+use crate::values::pem;
 
 /// Print the webhook configurations, for `kubectl apply -f -`.
 ///

@@ -4,21 +4,19 @@
 //! complete is read. **No error repeats any part of a text**, because it may be a private key: two texts with the same
 //! defect get the same error.
 
-use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
 
+use super::text;
+
 /// The beginning of a line of the cluster secret, for people and for programs that search for leaked secrets.
 pub(crate) const SECRET_LINE: &str = "flotilla-secret:";
-
-/// The largest file, in bytes. All authorities that browsers trust take a quarter of a megabyte.
-const FILE_MAX: u64 = 4 << 20;
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
@@ -30,7 +28,7 @@ const ENCRYPTED: &str = "ENCRYPTED";
 const LINE: usize = 64;
 
 /// As other programs write it: with or without `=` at the end.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
+pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)
@@ -45,6 +43,10 @@ pub(crate) enum InvalidPem {
          `openssl pkcs12 -nodes`"
     )]
     Binary,
+    #[error("this is PEM that was encoded once more, as in a Secret of Kubernetes: decode it with `base64 -d`")]
+    Base64,
+    #[error("this is PKCS#7: `openssl pkcs7 -print_certs` writes the certificates in it")]
+    Pkcs7,
     #[error("a block that begins with -----BEGIN has no matching -----END line: copy the whole text again")]
     Incomplete,
     #[error("the text between -----BEGIN and -----END is damaged: copy it again")]
@@ -93,7 +95,8 @@ impl Pem {
     /// # Errors
     /// It is not a text, or a block has no end.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, InvalidPem> {
-        let text = text(bytes);
+        // Names beside the blocks may have another encoding, and line ends may be written as `\n`.
+        let text = text::decode_lossy(bytes).replace("\\r", "").replace("\\n", "\n");
         let (mut blocks, mut others, mut line, mut rest) = (Vec::new(), Vec::new(), 1, text.as_str());
         while let Some((before, after)) = rest.split_once(BEGIN) {
             add_lines(&mut others, line, before);
@@ -109,8 +112,10 @@ impl Pem {
         }
         add_lines(&mut others, line, rest);
         // The first byte of DER.
-        match blocks.is_empty() && bytes.starts_with(b"\x30") && bytes.contains(&0) {
+        match blocks.is_empty() && bytes.starts_with(b"\x30") && (bytes.contains(&0) || str::from_utf8(bytes).is_err())
+        {
             true => Err(InvalidPem::Binary),
+            false if blocks.is_empty() && is_secret(&text) && !text.contains(SECRET_LINE) => Err(InvalidPem::Base64),
             false => Ok(Self { blocks, others }),
         }
     }
@@ -128,6 +133,7 @@ impl Pem {
             true if self.blocks.iter().any(|block| block.label.ends_with("CERTIFICATE REQUEST")) => {
                 Err(InvalidPem::RequestInstead)
             }
+            true if self.blocks.iter().any(|block| block.label == "PKCS7") => Err(InvalidPem::Pkcs7),
             true => Err(InvalidPem::NoCertificate),
         }
     }
@@ -164,30 +170,12 @@ fn add_lines(lines: &mut Vec<(usize, String)>, first: usize, text: &str) {
     lines.extend(found.map(|(number, line)| (number, line.to_owned())));
 }
 
-/// Decodes UTF-8 and, if it begins with a byte order mark, UTF-16. Line ends that were written as `\n` become line ends.
-fn text(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // Names beside the blocks may have another encoding.
-        bytes => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.trim_start_matches('\u{feff}').replace("\\r", "").replace("\\n", "\n")
-}
-
 /// Reads a file. Blocks.
 ///
 /// # Errors
 /// It cannot be read, is too large, or is not PEM.
 pub(crate) fn read(file: &Path) -> anyhow::Result<Pem> {
-    let mut bytes = Vec::new();
-    let read = File::open(file).and_then(|opened| opened.take(FILE_MAX + 1).read_to_end(&mut bytes));
-    read.with_context(|| format!("cannot read {}", file.display()))?;
-    ensure!(bytes.len() as u64 <= FILE_MAX, "{} is larger than {} MiB", file.display(), FILE_MAX >> 20);
+    let bytes = text::read_bytes(file)?;
     Pem::parse(&bytes).with_context(|| file.display().to_string())
 }
 
@@ -295,6 +283,7 @@ mod tests {
         for (text, expected) in [
             (key.as_str(), InvalidPem::KeyInstead),
             (request, InvalidPem::RequestInstead),
+            (&request.replace("CERTIFICATE REQUEST", "PKCS7"), InvalidPem::Pkcs7),
             ("", InvalidPem::NoCertificate),
             ("-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----", InvalidPem::Damaged),
         ] {
@@ -310,6 +299,7 @@ mod tests {
         ] {
             assert_eq!(pem(text).private_key(), Err(expected));
         }
+        assert!(matches!(Pem::parse(BASE64.encode(&key).as_bytes()), Err(InvalidPem::Base64)));
         let der = pem(&key).private_key().expect("a key");
         assert!(matches!(Pem::parse(der.secret_der()), Err(InvalidPem::Binary)));
         for end in [key.len() / 2, key.trim_end().len() - 1, 20] {

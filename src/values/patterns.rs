@@ -1,10 +1,13 @@
-//! Finds patterns that can match nothing. Where a pattern protects something, such a mistake would go unnoticed until it
-//! is too late: the rule exists, but nothing is protected.
+//! Patterns for names. Where one protects something but can match nothing, the mistake would go unnoticed until it is
+//! too late: the rule exists, but nothing is protected.
 
-use flotilla_raft::RepositoryName;
-use flotilla_raft::rules::GlobMatcher;
+use flotilla_raft::rules::{GlobMatcher, glob};
+use flotilla_raft::{RepositoryName, Tag};
 
-use super::compile_pattern;
+use super::{text, witness};
+
+/// Longer patterns, in bytes, are not searched for a name that they match. That would take too long.
+const SEARCHED_MAX: usize = 1024;
 
 /// The names that a pattern is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +16,8 @@ pub(crate) enum Names {
     Repositories,
     /// `REGISTRY/REPOSITORY`
     Images,
+    /// Those of Kubernetes.
+    Namespaces,
 }
 
 impl Names {
@@ -25,7 +30,28 @@ impl Names {
                 Self::Tags => letter.is_ascii_uppercase(),
                 Self::Repositories => letter == '/',
                 Self::Images => "/:".contains(letter),
+                Self::Namespaces => false,
             }
+    }
+
+    fn includes(self, name: &str) -> bool {
+        match self {
+            Self::Tags => name.parse::<Tag>().is_ok(),
+            Self::Repositories => name.parse::<RepositoryName>().is_ok(),
+            // An IPv6 address is not part of the pattern, which then begins with the port or the path.
+            Self::Images => {
+                Self::Repositories.includes(&name.strip_prefix([':', '/']).unwrap_or(name).replace(':', "."))
+            }
+            Self::Namespaces => Self::Repositories.includes(name) && !name.contains(['.', '_', '/']),
+        }
+    }
+
+    /// One of these names that a glob matches.
+    fn example(self, glob: &GlobMatcher) -> Option<String> {
+        let letters: Vec<u8> = (0..128).filter(|letter| self.can_have(char::from(*letter))).collect();
+        let obvious =
+            Some(glob.glob().glob().replace('*', "a")).filter(|name| self.includes(name) && glob.is_match(name));
+        obvious.or_else(|| witness::find(glob, &letters, |name| self.includes(name)))
     }
 
     fn one(self) -> &'static str {
@@ -33,6 +59,7 @@ impl Names {
             Self::Tags => "tag",
             Self::Repositories => "name of a repository",
             Self::Images => "name of an image",
+            Self::Namespaces => "namespace",
         }
     }
 }
@@ -85,7 +112,7 @@ fn parts(pattern: &str) -> Vec<(usize, Part)> {
 }
 
 /// Splits a text that lists several patterns, such as `v*, latest`.
-pub(super) fn listed(pattern: &str) -> Vec<&str> {
+pub(crate) fn listed(pattern: &str) -> Vec<&str> {
     let (mut listed, mut begin) = (Vec::new(), 0);
     for (at, _) in parts(pattern).into_iter().filter(|(_, part)| *part == Part::Letter(',')) {
         listed.push(pattern[begin..at].trim());
@@ -95,8 +122,16 @@ pub(super) fn listed(pattern: &str) -> Vec<&str> {
     listed
 }
 
-/// Why a pattern, or one of its choices in braces, can match nothing; `None` if it can, as far as we can tell.
+/// Why a pattern can match nothing; `None` if it can, or is no glob at all.
 fn obstacle(names: Names, pattern: &str) -> Option<String> {
+    wrong_part(names, pattern).or_else(|| {
+        let glob = glob(pattern).ok().filter(|_| pattern.len() <= SEARCHED_MAX)?;
+        names.example(&glob).is_none().then(|| format!("no {} can have this form", names.one()))
+    })
+}
+
+/// The part that keeps a pattern, or one of its choices in braces, from matching, if a single part does.
+fn wrong_part(names: Names, pattern: &str) -> Option<String> {
     let (parts, one) = (parts(pattern), names.one());
     if parts.is_empty() {
         return Some("it is empty".to_owned());
@@ -178,11 +213,43 @@ pub(crate) fn check(names: Names, pattern: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// It is invalid. The message contains the reason.
-pub(super) fn compile(names: Names, pattern: &str, is_new: bool) -> Result<GlobMatcher, String> {
+pub(crate) fn compile(names: Names, pattern: &str, is_new: bool) -> Result<GlobMatcher, String> {
     if is_new {
         check(names, pattern)?;
     }
     compile_pattern(pattern)
+}
+
+/// Checks that each `**` in a pattern stands for whole path segments. Elsewhere, it would mean the same as `*`.
+///
+/// # Errors
+/// A `**` is next to other characters. The message contains a correction.
+pub(crate) fn check_stars(pattern: &str) -> Result<(), String> {
+    let stands_alone = |(at, stars): (usize, &str)| {
+        let (before, after) = (&pattern[..at], &pattern[at + stars.len()..]);
+        (before.is_empty() || before.ends_with(['/', '{', ',']))
+            && (after.is_empty() || after.starts_with(['/', '}', ',']))
+    };
+    match pattern.match_indices("**").all(stands_alone) {
+        true => Ok(()),
+        false => Err("** must be a whole path segment, as in evil/** or **/nginx; use * within a segment".into()),
+    }
+}
+
+/// Compiles a pattern for names.
+///
+/// # Errors
+/// It is invalid. The message contains the reason.
+pub(crate) fn compile_pattern(pattern: &str) -> Result<GlobMatcher, String> {
+    check_stars(pattern)?;
+    glob(pattern).map_err(|error| error.to_string())
+}
+
+/// Compiles a pattern that selects repositories in an option or a request.
+pub(crate) fn filter(pattern: &str) -> Result<GlobMatcher, String> {
+    let pattern = text::bare(pattern);
+    check(Names::Repositories, pattern)?;
+    glob(pattern).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -212,6 +279,10 @@ mod tests {
             (Names::Repositories, "prod/**, team/**", Some("{prod/**,team/**}")),
             (Names::Repositories, "prod-/**", None),
             (Names::Repositories, "", None),
+            (Names::Repositories, "[A-Z]*/**", Some("[a-z]*/**")),
+            (Names::Repositories, "prod/.*", None),
+            (Names::Repositories, "*-", None),
+            (Names::Namespaces, "prod,dev", Some("{prod,dev}")),
             (Names::Images, "quay.io/evil/", Some("quay.io/evil/**")),
             (Names::Images, "quay.io//evil/**", Some("quay.io/evil/**")),
             (Names::Images, "quay.io/evil /app", None),
@@ -243,7 +314,32 @@ mod tests {
         }
     }
 
+    #[test]
+    fn two_stars_stand_for_whole_parts_of_a_name() {
+        for pattern in ["**", "a/**", "**/b", "a/**/b", "{a/**,b}", "a*b", "{**/a,**}"] {
+            assert_eq!(check_stars(pattern), Ok(()), "{pattern}");
+        }
+        for pattern in ["a**", "**b", "a**/b", "a/**b", "***", "a/****"] {
+            assert!(check_stars(pattern).is_err(), "{pattern}");
+        }
+    }
+
     proptest! {
+        #[test]
+        fn an_accepted_pattern_matches_a_name_that_can_exist(
+            pattern in r"([abA0._/-]|\*\*?|\?|\[!?[aA._-]\]|\{[a./*-]{1,2},[a_/]\}){0,6}",
+        ) {
+            let Ok(glob) = glob(&pattern) else { return Ok(()) };
+            if check(Names::Repositories, &pattern).is_ok() {
+                let name: RepositoryName = Names::Repositories.example(&glob).unwrap().parse().unwrap();
+                prop_assert!(glob.is_match(name.as_str()), "{}", name);
+            }
+            if check(Names::Tags, &pattern).is_ok() {
+                let tag: Tag = Names::Tags.example(&glob).unwrap().parse().unwrap();
+                prop_assert!(glob.is_match(tag.as_str()), "{}", tag);
+            }
+        }
+
         /// A refused pattern was never of use.
         #[test]
         fn whatever_matches_a_name_is_accepted(

@@ -1,0 +1,54 @@
+//! Reads documents from files.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+
+use super::{CHANGE_MAX, Document, parse_stored};
+use crate::values::text;
+
+/// Reads the documents in a file, or in the files of a directory that end with `.yaml`, `.yml` or `.json`. Hidden files
+/// belong to other programs, unless they contain valid documents. Flaws name their file.
+pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
+    let (mut documents, mut places) = (Vec::new(), BTreeMap::new());
+    for file in list(path)? {
+        let place = file.display().to_string();
+        let is_hidden = file != path && file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        let found = match text::read(&file).and_then(|text| parse_stored(&text).context(place.clone())) {
+            Err(_) if is_hidden => continue,
+            found => found?,
+        };
+        for mut document in found {
+            if let Some(other) = places.insert(document.name.clone(), place.clone()) {
+                bail!("there are two documents named {}, in {other} and {place}: remove one", document.name);
+            }
+            document.flaw = document.flaw.map(|flaw| format!("{place}: {flaw}"));
+            documents.push(document);
+        }
+    }
+    super::compare_references(&mut documents);
+    ensure!(!documents.is_empty(), "{} contains no document", path.display());
+    let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
+    ensure!(
+        bytes <= CHANGE_MAX,
+        "{} contains more than {CHANGE_MAX} bytes: apply the files one by one",
+        path.display()
+    );
+    Ok(documents)
+}
+
+fn list(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let name = || format!("cannot read {}", path.display());
+    if !path.metadata().with_context(name)?.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let entries: std::io::Result<Vec<_>> = path.read_dir().and_then(Iterator::collect);
+    let paths = entries.with_context(name)?.into_iter().map(|entry| entry.path());
+    let is_document = |path: &PathBuf| {
+        path.extension().is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|known| extension == *known))
+    };
+    let mut files: Vec<_> = paths.filter(is_document).collect();
+    files.sort();
+    Ok(files)
+}

@@ -1,0 +1,308 @@
+//! The documents in force. Every part of a node reads them here, and each version is parsed once.
+//!
+//! A document that this release cannot read never allows more than it would have, and the others stay in force:
+//!
+//! | Kind | While it is unreadable |
+//! |---|---|
+//! | access, user, robot, issuer | It grants nothing |
+//! | policy | It objects to every image in its namespaces |
+//! | retention, settings | What depends on it fails with [`DocumentError::Unreadable`] |
+//!
+//! Immutable tags and quotas stay in force in any case, because the state machine has its own copy of them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use flotilla_raft::{DocumentName, DocumentVersion, Registry, RepositoryName};
+use flotilla_storage::StorageError;
+use parking_lot::Mutex;
+
+use super::access::AccessRules;
+use super::account::{Robot, User};
+use super::issuer::Issuer;
+use super::policy::Policy;
+use super::references::{Defined, References};
+use super::retention::RetentionRules;
+use super::settings::Settings;
+use super::upstreams::{self, Named, Upstream};
+use super::{Document, InvalidDocument};
+
+/// Stands for the newest applied revision.
+const NOW: u64 = u64::MAX;
+
+/// The parsed documents of a node. Cheap to clone. Its methods block after a document has changed.
+#[derive(Clone, Default)]
+pub(crate) struct InForce(Arc<Kinds>);
+
+#[derive(Default)]
+struct Kinds {
+    settings: OfKind<Settings>,
+    retention: OfKind<RetentionRules>,
+    access: OfKind<AccessRules>,
+    policies: OfKind<Policy>,
+    users: OfKind<User>,
+    robots: OfKind<Robot>,
+    issuers: OfKind<Issuer>,
+    default_settings: Arc<Settings>,
+}
+
+/// What a document says, and since when.
+#[derive(Default)]
+pub(crate) struct Versioned<T> {
+    pub(crate) content: Arc<T>,
+    /// 0 if there is no document.
+    pub(crate) revision: u64,
+    /// In milliseconds since the Unix epoch.
+    pub(crate) since_ms: u64,
+}
+
+/// A stored document that this release cannot read.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("this release does not understand the document {name}: {reason}")]
+pub(crate) struct UnreadableDocument {
+    name: DocumentName,
+    reason: InvalidDocument,
+    text: Arc<str>,
+}
+
+/// Why it is not known what a document says.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DocumentError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableDocument),
+}
+
+impl InForce {
+    pub(crate) fn settings(&self, registry: &Registry) -> Result<Arc<Settings>, DocumentError> {
+        self.settings_at(registry, NOW)
+    }
+
+    /// The settings at an applied revision.
+    pub(crate) fn settings_at(&self, registry: &Registry, revision: u64) -> Result<Arc<Settings>, DocumentError> {
+        match self.0.settings.at(registry, revision)?.first() {
+            Some(stored) => Ok(stored.parsed.clone()?),
+            None => Ok(self.0.default_settings.clone()),
+        }
+    }
+
+    /// The policies at an applied revision.
+    pub(crate) fn policies_at(&self, registry: &Registry, revision: u64) -> Result<Vec<Policy>, StorageError> {
+        let stored = self.0.policies.at(registry, revision)?;
+        let policies = stored.iter().map(|stored| match &stored.parsed {
+            Ok(policy) => Policy::clone(policy),
+            Err(unreadable) => Policy::stand_in(stored.name.name(), &unreadable.text, stored.revision),
+        });
+        Ok(policies.collect())
+    }
+
+    pub(crate) fn retention(&self, registry: &Registry) -> Result<Versioned<RetentionRules>, DocumentError> {
+        let stored = self.0.retention.at(registry, NOW)?;
+        Ok(stored.first().map(|stored| stored.versioned()).transpose()?.unwrap_or_default())
+    }
+
+    pub(crate) fn access(&self, registry: &Registry) -> Result<Arc<AccessRules>, StorageError> {
+        Ok(self.0.access.readable(registry)?.pop().unwrap_or_default().content)
+    }
+
+    pub(crate) fn users(&self, registry: &Registry) -> Result<Vec<Versioned<User>>, StorageError> {
+        self.0.users.readable(registry)
+    }
+
+    pub(crate) fn robots(&self, registry: &Registry) -> Result<Vec<Versioned<Robot>>, StorageError> {
+        self.0.robots.readable(registry)
+    }
+
+    pub(crate) fn issuers(&self, registry: &Registry) -> Result<Vec<Versioned<Issuer>>, StorageError> {
+        self.0.issuers.readable(registry)
+    }
+
+    /// What is wrong with each document that this release cannot read, or would refuse as new text.
+    pub(crate) fn flaws(&self, registry: &Registry) -> Result<Vec<(DocumentName, String)>, StorageError> {
+        let reviews = self.reviews(registry)?;
+        let defined = Defined::by(reviews.values().map(|review| &review.references));
+        let flaw = |review: DocumentReview| review.flaw.or_else(|| defined.flaw(&review.references));
+        Ok(reviews.into_iter().filter_map(|(name, review)| Some((name, flaw(review)?))).collect())
+    }
+
+    /// What all documents define once these have been applied.
+    pub(crate) fn defined_with(&self, registry: &Registry, new: &[Document]) -> Result<Defined, StorageError> {
+        let mut kept = self.reviews(registry)?;
+        new.iter().for_each(|document| drop(kept.remove(&document.name)));
+        Ok(Defined::by(kept.values().map(|review| &review.references).chain(new.iter().map(|new| &new.references))))
+    }
+
+    fn reviews(&self, registry: &Registry) -> Result<BTreeMap<DocumentName, DocumentReview>, StorageError> {
+        let Kinds { settings, retention, access, policies, users, robots, issuers, default_settings: _ } = &*self.0;
+        let all = [
+            settings.reviews(registry)?,
+            retention.reviews(registry)?,
+            access.reviews(registry)?,
+            policies.reviews(registry)?,
+            users.reviews(registry)?,
+            robots.reviews(registry)?,
+            issuers.reviews(registry)?,
+        ];
+        Ok(all.into_iter().flatten().collect())
+    }
+
+    pub(crate) fn upstreams(&self) -> Upstreams {
+        Upstreams(self.clone())
+    }
+}
+
+/// The upstreams in force. Unreadable settings only affect the repositories of upstreams. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Upstreams(InForce);
+
+impl Upstreams {
+    fn settings(&self, registry: &Registry) -> Result<Result<Arc<Settings>, UnreadableDocument>, StorageError> {
+        match self.0.settings(registry) {
+            Ok(settings) => Ok(Ok(settings)),
+            Err(DocumentError::Unreadable(unreadable)) => Ok(Err(unreadable)),
+            Err(DocumentError::Storage(error)) => Err(error),
+        }
+    }
+
+    /// All of them. The pointer stays the same until the settings change.
+    pub(crate) fn all(&self, registry: &Registry) -> Result<Arc<[Upstream]>, StorageError> {
+        Ok(self.settings(registry)?.map(|settings| settings.upstreams.clone()).unwrap_or_default())
+    }
+
+    /// The upstream of a repository, and its name there.
+    pub(crate) fn of(
+        &self,
+        registry: &Registry,
+        repository: &RepositoryName,
+    ) -> Result<Option<(Upstream, RepositoryName)>, StorageError> {
+        let remote = |upstream: &Upstream| upstream.remote(repository).map(|remote| (upstream.clone(), remote));
+        match self.settings(registry)? {
+            Ok(settings) => Ok(settings.upstreams.iter().find_map(remote)),
+            // As a local repository, it would accept pushes under the name of the other registry.
+            Err(unreadable) if upstreams::mentions(&unreadable.text, repository) => {
+                Err(StorageError::Incompatible { what: unreadable.to_string() })
+            }
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Where an image is. Container runtimes name its registry in `ns`.
+    pub(crate) fn named(
+        &self,
+        registry: &Registry,
+        namespace: &str,
+        repository: &RepositoryName,
+    ) -> Result<Named, StorageError> {
+        Ok(match self.settings(registry)? {
+            Ok(settings) => settings.named(namespace, repository),
+            Err(_) => Named::Unknown { registry: namespace.to_lowercase(), has_names: true },
+        })
+    }
+}
+
+/// The content of the documents of one kind.
+trait FromDocument: Sized {
+    const KIND: &str;
+    const PARSE: fn(&str, u64) -> Result<Self, InvalidDocument>;
+}
+
+macro_rules! kinds {
+    ($($kind:literal: $content:ty = $parse:expr;)+) => {$(
+        impl FromDocument for $content {
+            const KIND: &str = $kind;
+            const PARSE: fn(&str, u64) -> Result<Self, InvalidDocument> = $parse;
+        }
+    )+};
+}
+
+kinds! {
+    "settings": Settings = |text, _| Settings::parse(text);
+    "retention": RetentionRules = |text, _| RetentionRules::parse(text);
+    "access": AccessRules = |text, _| AccessRules::parse(text);
+    "policy": Policy = Policy::parse;
+    "user": User = |text, _| User::parse(text);
+    "robot": Robot = |text, _| Robot::parse(text);
+    "issuer": Issuer = |text, _| Issuer::parse(text);
+}
+
+struct StoredDocument<T> {
+    name: DocumentName,
+    revision: u64,
+    since_ms: u64,
+    text: Arc<str>,
+    parsed: Result<Arc<T>, UnreadableDocument>,
+    /// Made on demand, because requests need not wait for it.
+    review: OnceLock<DocumentReview>,
+}
+
+/// What the checks for new text say about a stored document.
+#[derive(Clone, Default)]
+struct DocumentReview {
+    flaw: Option<String>,
+    references: References,
+}
+
+impl<T: FromDocument> StoredDocument<T> {
+    fn new(name: DocumentName, revision: u64, since_ms: u64, text: Arc<str>) -> Self {
+        let unreadable = |reason| UnreadableDocument { name: name.clone(), reason, text: text.clone() };
+        let parsed = (T::PARSE)(&text, revision).map(Arc::new).map_err(unreadable);
+        Self { name, revision, since_ms, text, parsed, review: OnceLock::new() }
+    }
+
+    fn review(&self) -> &DocumentReview {
+        let refused = |flaw| DocumentReview { flaw: Some(flaw), ..DocumentReview::default() };
+        self.review.get_or_init(|| match (&self.parsed, Document::parse(1, &self.text)) {
+            (Err(unreadable), _) => refused(format!("this release cannot read it: {}", unreadable.reason)),
+            (_, Err(invalid)) => refused(invalid.to_string()),
+            (_, Ok(Document { flaw, references, .. })) => DocumentReview { flaw, references },
+        })
+    }
+
+    fn versioned(&self) -> Result<Versioned<T>, UnreadableDocument> {
+        Ok(Versioned { content: self.parsed.clone()?, revision: self.revision, since_ms: self.since_ms })
+    }
+}
+
+type Versions<T> = Arc<[Arc<StoredDocument<T>>]>;
+
+/// The documents of one kind, with the revision of the last change to any of them.
+struct OfKind<T>(Mutex<(u64, Versions<T>)>);
+
+impl<T> Default for OfKind<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T: FromDocument> OfKind<T> {
+    fn at(&self, registry: &Registry, revision: u64) -> Result<Versions<T>, StorageError> {
+        let changed = registry.kind_revision(T::KIND)?;
+        let (known_at, known) = self.0.lock().clone();
+        if known_at == changed && changed <= revision {
+            return Ok(known);
+        }
+        // A kind with a single document is also its name.
+        let names = T::KIND.parse().map(|only| vec![only]).or_else(|_| registry.document_names())?;
+        let mut found = Vec::new();
+        for name in names.into_iter().filter(|name| name.kind() == T::KIND) {
+            let version = registry.document_at(&name, revision.min(changed))?;
+            let Some((revision, DocumentVersion { text: Some(text), time_ms, .. })) = version else { continue };
+            let same = known.iter().find(|known| known.revision == revision && known.name == name).cloned();
+            found.push(same.unwrap_or_else(|| Arc::new(StoredDocument::new(name, revision, time_ms, text.into()))));
+        }
+        let found: Arc<[_]> = found.into();
+        if changed <= revision {
+            *self.0.lock() = (changed, found.clone());
+        }
+        Ok(found)
+    }
+
+    fn reviews(&self, registry: &Registry) -> Result<Vec<(DocumentName, DocumentReview)>, StorageError> {
+        Ok(self.at(registry, NOW)?.iter().map(|stored| (stored.name.clone(), stored.review().clone())).collect())
+    }
+
+    fn readable(&self, registry: &Registry) -> Result<Vec<Versioned<T>>, StorageError> {
+        Ok(self.at(registry, NOW)?.iter().filter_map(|stored| stored.versioned().ok()).collect())
+    }
+}

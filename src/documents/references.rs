@@ -1,0 +1,70 @@
+//! Compares what a document refers to with what the other documents define.
+
+use std::collections::BTreeSet;
+
+use crate::values::name::looks_like_host;
+
+/// The most warnings about one document.
+const WARNINGS_MAX: usize = 20;
+
+/// What one document defines and uses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct References {
+    /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, and `registry:NAME` for each name of this registry.
+    defines: Vec<String>,
+    /// The clients in access rules, each after its place.
+    pub(super) clients: Vec<(String, String)>,
+    /// The patterns for repositories, each after its place.
+    pub(super) repositories: Vec<(String, String)>,
+}
+
+impl References {
+    pub(super) fn define<'a>(&mut self, what: &str, names: impl IntoIterator<Item = &'a String>) {
+        self.defines.extend(names.into_iter().map(|name| format!("{what}:{name}")));
+    }
+
+    /// The patterns that begin with a name of this registry. They are valid, but nobody has such repositories.
+    fn with_registry(&self, is_own: impl Fn(&str) -> bool) -> impl Iterator<Item = String> {
+        self.repositories.iter().filter_map(move |(place, pattern)| {
+            let (_, path) = pattern.split_once('/').filter(|(first, _)| looks_like_host(first) && is_own(first))?;
+            Some(format!("{place}: leave out the name of this registry: write {path:?}"))
+        })
+    }
+}
+
+/// What a set of documents defines.
+pub(crate) struct Defined(BTreeSet<String>);
+
+impl Defined {
+    pub(crate) fn by<'a>(documents: impl IntoIterator<Item = &'a References>) -> Self {
+        Self(documents.into_iter().flat_map(|references| references.defines.clone()).collect())
+    }
+
+    /// The first reference that can have no effect.
+    pub(crate) fn flaw(&self, references: &References) -> Option<String> {
+        references.with_registry(|name| self.0.contains(&format!("registry:{name}"))).next()
+    }
+
+    /// The references that have no effect for now. `hosts` are names of this registry that the settings may lack.
+    pub(crate) fn warnings(&self, references: &References, hosts: &[String]) -> Vec<String> {
+        let clients =
+            references.clients.iter().filter_map(|(place, client)| Some(format!("{place}: {}", self.missing(client)?)));
+        let is_own =
+            |name: &str| hosts.iter().any(|host| host == name) && !self.0.contains(&format!("registry:{name}"));
+        references.with_registry(is_own).chain(clients).take(WARNINGS_MAX).collect()
+    }
+
+    fn missing(&self, client: &str) -> Option<String> {
+        let (kind, name) = match client.split_once(':')? {
+            ("serviceaccount", _) => return None,
+            (kind, name) => name.split_once('/').map_or((kind, name), |(issuer, _)| ("issuer", issuer)),
+        };
+        let wanted = Some(format!("{kind}:{name}")).filter(|wanted| !self.0.contains(wanted))?;
+        let similar = self.0.iter().find(|known| strsim::osa_distance(known, &wanted) == 1);
+        let advice = similar.map_or_else(String::new, |similar| format!("; did you mean {similar}?"));
+        Some(match kind {
+            "group" => format!("nobody is in the group {name} yet{advice}"),
+            _ => format!("there is no {kind} {name} yet{advice}"),
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! What a new version of a document takes away. Documents are replaced whole, so this is whatever its author left out.
+
+use serde_json::{Map, Value};
+
+use super::yaml;
+
+/// How much of an entry is shown, in characters.
+const SHOWN_MAX: usize = 200;
+
+/// A field, or an entry of a list, that the new version lacks or has changed.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Removal {
+    pub(crate) what: String,
+    /// Whether it protects images, disks or clusters, or gives somebody access.
+    pub(crate) is_protective: bool,
+}
+
+pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
+    let (Ok(old), Ok(new)) = (yaml::<Map<String, Value>>(old), yaml::<Map<String, Value>>(new)) else {
+        let what = "the whole text, which cannot be compared".to_owned();
+        return Vec::from_iter((old != new).then_some(Removal { what, is_protective: true }));
+    };
+    let (old, new) = (with_defaults(old), with_defaults(new));
+    let kind = old.get("kind").and_then(Value::as_str).unwrap_or_default();
+    let is_enforced = old.get("mode").is_some_and(|mode| mode == "enforce");
+    let mut removals = Vec::new();
+    for (field, was) in &old {
+        let is_protective = match (kind, field.as_str()) {
+            ("settings", "immutable_tags") | ("retention" | "access", _) => true,
+            ("policy", "pin") => {
+                is_enforced
+                    && new.get(field).is_none_or(|pin| pin != "templates")
+                    && (was == "pods" || was == "templates")
+            }
+            ("policy", _) => is_enforced && (was.is_array() || was == "enforce" || was == "deny"),
+            _ => false,
+        };
+        let now = new.get(field).unwrap_or(&Value::Null);
+        let lost: Vec<_> = match was {
+            Value::Array(_) if field == "namespaces" && has_entry(now, &"**".into()) => Vec::new(),
+            Value::Array(entries) => entries.iter().filter(|entry| !has_entry(now, entry)).collect(),
+            _ if !includes(now, was) && (is_protective || now.is_null() || was.is_object()) => vec![was],
+            _ => Vec::new(),
+        };
+        removals.extend(
+            lost.into_iter()
+                .map(|lost| Removal { what: format!("{field}: {:.SHOWN_MAX$}", lost.to_string()), is_protective }),
+        );
+    }
+    removals
+}
+
+/// A policy can also lose something by a field that is added.
+fn with_defaults(mut fields: Map<String, Value>) -> Map<String, Value> {
+    if fields.get("kind").is_some_and(|kind| kind == "policy") {
+        fields.entry("namespaces").or_insert_with(|| vec!["**"].into());
+        fields.entry("pin").or_insert_with(|| "pods".into());
+    }
+    fields
+}
+
+fn has_entry(list: &Value, entry: &Value) -> bool {
+    list.as_array().is_some_and(|list| list.iter().any(|other| includes(other, entry)))
+}
+
+/// Whether a value says everything that another one said. It may say more.
+fn includes(now: &Value, was: &Value) -> bool {
+    match was {
+        Value::Null => true,
+        Value::Object(fields) => fields.iter().all(|(field, was)| includes(&now[field], was)),
+        Value::Array(entries) => entries.iter().all(|entry| has_entry(now, entry)),
+        _ => now == was,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_left_out_or_weakened_is_found_and_what_is_added_is_not() {
+        let policy = "kind: policy\nname: a\nmode: enforce\ndefault: deny\nrules: [{images: [x], verb: deny}]";
+        let access = "kind: access\nrules: [{who: [a, b], may: admin}]";
+        for (old, from, to, wanted) in [
+            ("kind: settings\nhistory: 1d", "history: 1d", "", Some(("history", false))),
+            ("kind: settings\nhistory: 1d", "1d", "2d", None),
+            ("kind: settings\nimmutable_tags: [{tags: v*}]", "v*", "r*", Some(("immutable_tags", true))),
+            ("kind: retention\nquotas: [{limit: 1GiB}]", "[{limit: 1GiB}]", "", Some(("quotas", true))),
+            (access, "a, b", "c, b, a", None),
+            (access, "a, b", "a", Some(("rules", true))),
+            (policy, "enforce", "warn", Some(("mode", true))),
+            (policy, "default: deny", "default: approve", Some(("default", true))),
+            (policy, "name: a", "name: a\nnamespaces: [prod]", Some(("namespaces", true))),
+            (policy, "name: a", "name: a\npin: off", Some(("pin", true))),
+            (policy, "name: a", "name: a\npin: templates", None),
+            (&policy.replace("enforce", "warn"), "[x]", "[z]", Some(("rules", false))),
+        ] {
+            let found = between(old, &old.replace(from, to));
+            let found: Vec<_> =
+                found.iter().map(|one| (one.what.split(':').next().unwrap(), one.is_protective)).collect();
+            assert_eq!(found, Vec::from_iter(wanted), "{from} → {to}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Looks at how the values of a document are spelled, which their parsed forms no longer show.
+
+use bytesize::ByteSize;
+use serde_json::Value;
+
+use crate::values::{duration, size, syntax};
+
+/// The level of the state from which on all nodes read every spelling that this release reads.
+const TOLERANT: u32 = 5;
+
+/// What the spelling of a valid document shows.
+#[derive(Default)]
+pub(super) struct Spelling {
+    /// The first value that is probably a mistake, with its place.
+    pub(super) flaw: Option<String>,
+    /// The level of the state that it needs; 0 for any.
+    pub(super) level: u32,
+}
+
+impl Spelling {
+    pub(super) fn of(text: &str) -> Self {
+        let mut spelling = Self::default();
+        spelling.visit("", "", &syntax::yaml(text).unwrap_or(Value::Bool(false)));
+        spelling
+    }
+
+    fn visit(&mut self, place: &str, field: &str, value: &Value) {
+        match value {
+            // People choose the names in there.
+            Value::Object(_) if field == "claims" => {}
+            Value::Object(fields) => {
+                fields.iter().for_each(|(field, value)| {
+                    self.visit(format!("{place}.{field}").trim_start_matches('.'), field, value)
+                });
+            }
+            Value::Array(entries) => {
+                (0..).zip(entries).for_each(|(number, entry)| self.visit(&format!("{place}[{number}]"), field, entry));
+            }
+            // A list without entries.
+            Value::Null if place == field => self.level = TOLERANT,
+            Value::Null | Value::Bool(_) => {}
+            Value::String(text) => self.look_at(place, field, text),
+            Value::Number(number) => self.look_at(place, field, &number.to_string()),
+        }
+    }
+
+    fn look_at(&mut self, place: &str, field: &str, text: &str) {
+        // The second is what releases up to 0.12 read.
+        let (checked, is_usual) = match field {
+            "history" | "garbage_grace" | "after" | "fresh_for" | "min_age" | "keep_for" | "keep_pulled"
+            | "max_age" => (duration::check(text), humantime::parse_duration(text).is_ok()),
+            "limit" => (size::check(text), text.parse::<ByteSize>().is_ok()),
+            "expires" => (Ok(()), humantime::parse_rfc3339_weak(text).is_ok()),
+            "keep_tags" | "url" => (Ok(()), crate::values::text::bare(text) == text),
+            _ => return,
+        };
+        if let Err(reason) = checked {
+            self.flaw.get_or_insert_with(|| format!("{place}: {text:?}: {reason}"));
+        }
+        if !is_usual {
+            self.level = TOLERANT;
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Durations, such as `7d` or `1h 30m`, and points in time.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde::de::Error as _;
+use serde::{Deserialize as _, Deserializer};
+
+use super::text::bare;
+
+pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+    let text = bare(text);
+    humantime::parse_duration(text).or_else(|_| {
+        let duration = humantime::parse_duration(&text.to_lowercase());
+        let duration = duration.map_err(|_| "expected a duration with a unit, such as 60s, 12h or 7d")?;
+        check(text).map(|()| duration)
+    })
+}
+
+/// Refuses the unit `M`, which means months.
+pub(crate) fn check(text: &str) -> Result<(), String> {
+    match text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
+        true => Err("M means months: write m for minutes, or the word months".to_owned()),
+        false => Ok(()),
+    }
+}
+
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    parse(&text).map_err(|reason| D::Error::custom(format_args!("{text:?}: {reason}")))
+}
+
+/// Reads a time in the format of RFC 3339, and returns how long after the Unix epoch it is. Without an offset, it is UTC.
+pub(crate) fn since_epoch(text: &str) -> Result<Duration, &'static str> {
+    let text = bare(text);
+    let utc = humantime::parse_rfc3339_weak(text).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let with_offset = || text.parse::<jiff::Timestamp>().ok()?.as_duration().try_into().ok();
+    utc.or_else(with_offset).ok_or("expected a time such as 2027-01-31T00:00:00Z")
+}

@@ -1,0 +1,21 @@
+//! One reader for each kind of value that people write. Files, environment variables, options, documents and requests all
+//! use these (docs/values.md).
+//!
+//! `parse` reads everything that any release has accepted, with the same meaning. `check` is for new text: it refuses what
+//! can have no effect or is probably a mistake, and says what to write instead.
+
+pub(crate) mod credentials;
+pub(crate) mod duration;
+pub(crate) mod name;
+pub(crate) mod password;
+pub(crate) mod path;
+pub(crate) mod patterns;
+pub(crate) mod pem;
+pub(crate) mod registry_host;
+pub(crate) mod size;
+pub(crate) mod syntax;
+#[cfg(test)]
+mod tests;
+pub(crate) mod text;
+pub(crate) mod url;
+mod witness;

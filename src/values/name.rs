@@ -1,0 +1,46 @@
+//! Names of hosts and repositories.
+
+use std::net::IpAddr;
+
+use flotilla_raft::{InvalidName, RepositoryName};
+use rustls::pki_types::DnsName;
+
+use super::text::bare;
+
+/// Reads a DNS name, and returns it in lower case.
+pub(crate) fn dns(text: &str) -> Result<String, String> {
+    let text = bare(text);
+    let advice = match DnsName::try_from(text) {
+        Ok(_) => return Ok(text.to_ascii_lowercase()),
+        Err(_) if !text.is_ascii() => ": write other letters in Punycode (xn--…)",
+        Err(_) if text.contains([':', '/']) => ", without a scheme or a port",
+        Err(_) => "",
+    };
+    Err(format!("must be a DNS name such as registry.example.com{advice}"))
+}
+
+/// Checks that a certificate can be valid for this: a DNS name, which may begin with `*.`, or an IP address.
+pub(crate) fn check_for_certificate(text: &str) -> Result<(), String> {
+    match text.parse::<IpAddr>() {
+        Ok(_) => Ok(()),
+        Err(_) => dns(text.strip_prefix("*.").unwrap_or(text)).map(drop),
+    }
+}
+
+/// Reads the name of a repository of this registry.
+pub(crate) fn repository(text: &str) -> Result<RepositoryName, String> {
+    let text = bare(text);
+    text.parse().map_err(|invalid: InvalidName| without_registry(text).unwrap_or_else(|| invalid.to_string()))
+}
+
+/// What to write if the name of a repository seems to begin with that of a registry.
+pub(crate) fn without_registry(text: &str) -> Option<String> {
+    let (host, path) = text.split_once("://").map_or(text, |(_, rest)| rest).split_once('/')?;
+    let path: RepositoryName = path.parse().ok().filter(|_| looks_like_host(host))?;
+    Some(format!("leave out the name of the registry: write {path}"))
+}
+
+/// Whether container runtimes take the first segment of an image's name for its registry.
+pub(crate) fn looks_like_host(first: &str) -> bool {
+    first == "localhost" || first.contains(['.', ':'])
+}

@@ -1,0 +1,100 @@
+//! Turns the errors of the parsers for YAML, JSON and TOML into their causes.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+use serde_saphyr::UserMessageFormatter;
+
+const STARS: &str = "put patterns that begin with * in quotes";
+const COMMENT: &str = "JSON has no comments, and those of YAML begin with #: remove the comment";
+
+/// How a message of the YAML parser begins, and what it means.
+const YAML: [(&str, &str); 16] = [
+    ("duplicate mapping key `kind`", "separate documents with a line ---: there is a second `kind`"),
+    ("reference to unknown value", STARS),
+    ("while scanning an anchor or alias", STARS),
+    ("externally tagged enum", "expected a single word, not a list"),
+    ("expected string key for externally tagged", "expected a single word"),
+    ("expected end of mapping after enum", "expected only one choice"),
+    ("expected sequence start", "expected a list"),
+    ("expected mapping start", "expected fields with names"),
+    ("expected string scalar", "expected a single value (put it in quotes if it begins with { or [)"),
+    ("invalid u", "expected a whole number"),
+    ("invalid boolean", "expected true or false"),
+    ("null is not allowed", "a value is missing"),
+    ("mapping values are not allowed", "check the indentation, and put texts with \": \" in quotes: unexpected colon"),
+    ("simple key expect", "expected NAME: VALUE, with a space after the colon"),
+    ("while parsing a block mapping", "check the indentation and the quotes: expected the name of a field"),
+    ("while parsing a block collection", "check the indentation: expected an entry that begins with -"),
+];
+
+/// Reads YAML or JSON. An error ends with its line and column.
+pub(crate) fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    let (message, place) = match parse_yaml(text) {
+        Ok(value) => return Ok(value),
+        Err(error) => error,
+    };
+    if let Some(line) = text.lines().position(is_comment) {
+        return Err(format!("{COMMENT} at line {}", line + 1));
+    }
+    let cause = YAML.iter().find(|(said, _)| message.starts_with(said)).map_or(&*message, |(_, cause)| cause);
+    let Some((line, column)) = place else { return Err(cause.to_owned()) };
+    let choices = message.starts_with("externally tagged").then(|| choices::<T>(text, line, column)).flatten();
+    Err(format!("{} at line {line}, column {column}", choices.as_deref().unwrap_or(cause)))
+}
+
+/// An error is the message with its line and column.
+fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, (String, Option<(usize, usize)>)> {
+    serde_saphyr::from_str(text).map_err(|error: serde_saphyr::Error| {
+        let said = error.without_snippet().render_with_formatter(&UserMessageFormatter);
+        let located = said.rsplit_once(" at line ").and_then(|(message, place)| {
+            let (line, column) = place.split_once(", column ")?;
+            Some((message.to_owned(), Some((line.parse().ok()?, column.parse().ok()?))))
+        });
+        located.unwrap_or((said, None))
+    })
+}
+
+/// The words that may stand where a list is. The parser only names them when it finds an unknown word there.
+fn choices<T: DeserializeOwned>(text: &str, line: usize, column: usize) -> Option<String> {
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    let wrong = lines.get_mut(line.checked_sub(1)?)?;
+    let (begin, _) = wrong.char_indices().nth(column.checked_sub(1)?)?;
+    wrong.replace_range(begin..=begin + wrong[begin..].find(']')?, "x");
+    let (message, _) = parse_yaml::<T>(&lines.join("\n")).err()?;
+    Some(format!("{}, not a list", message.split_once("`x`, ")?.1))
+}
+
+/// Lines of base64 may begin with two slashes as well.
+fn is_comment(line: &str) -> bool {
+    ["// ", "/* "].iter().any(|mark| line.trim_start().starts_with(mark) || line.contains(&format!(", {mark}")))
+}
+
+/// Reads a list or a map that is empty if it has no value, as when all its entries are commented out.
+pub(crate) fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
+}
+
+/// Reads JSON. An error repeats no value, which could be a password.
+pub(crate) fn json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    serde_json::from_str(text).map_err(|error| match text.lines().position(is_comment) {
+        Some(line) => format!("JSON has no comments: remove the one at line {}", line + 1),
+        None if text.trim().is_empty() => "it is empty".to_owned(),
+        None if error.is_eof() => format!("the JSON is cut off at line {}", error.line()),
+        None if error.is_data() => format!("a field is repeated or has the wrong type at line {}", error.line()),
+        None => format!("invalid JSON: {error}"),
+    })
+}
+
+/// The cause of an error of the TOML parser in this line.
+pub(crate) fn toml_cause(message: &str, line: &str) -> String {
+    let value = line.split_once('=').map(|(_, value)| value.trim_start_matches([' ', '\t', '[']));
+    match value.and_then(|value| value.chars().next()) {
+        _ if message.contains("duplicate") => "this is set twice: remove one".to_owned(),
+        Some('“' | '”' | '„' | '‘' | '’') => {
+            "use straight quotes (\") instead of typographic ones".to_owned()
+        }
+        Some(first) if !"\"'{#".contains(first) => "texts need quotes, as in name = \"n1\"".to_owned(),
+        None if value.is_none() && line.contains(": ") => "write NAME = VALUE: this file is TOML, not YAML".to_owned(),
+        _ => message.to_owned(),
+    }
+}

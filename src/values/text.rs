@@ -1,0 +1,90 @@
+//! Texts, in the encodings that editors and shells write, and what they put around a value.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+
+/// The byte order mark.
+pub(crate) const BOM: char = '\u{feff}';
+
+/// The largest file, in bytes.
+const FILE_MAX: u64 = 16 << 20;
+
+/// A text has another encoding from this line on.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {0} is not UTF-8: save it as UTF-8")]
+pub(crate) struct NotUtf8(usize);
+
+/// Decodes UTF-8, and UTF-16 with a byte order mark. The result has no such mark, and its lines end with `\n`.
+pub(crate) fn decode(bytes: &[u8]) -> Result<String, NotUtf8> {
+    let after = |valid: &[u8]| NotUtf8(valid.split(|byte| *byte == b'\n').count());
+    match utf16(bytes) {
+        Some(text) => match text.split_once([char::REPLACEMENT_CHARACTER, '\0']) {
+            Some((valid, _)) => Err(after(valid.as_bytes())),
+            None => Ok(uniform(&text)),
+        },
+        // UTF-16 without the mark is often valid UTF-8, with a zero beside each letter.
+        None if bytes.iter().take(2).any(|byte| *byte == 0) => Err(NotUtf8(1)),
+        None => std::str::from_utf8(bytes).map(uniform).map_err(|error| after(&bytes[..error.valid_up_to()])),
+    }
+}
+
+/// As [`decode`], for texts in which only the ASCII characters matter.
+pub(super) fn decode_lossy(bytes: &[u8]) -> String {
+    uniform(&utf16(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned()))
+}
+
+fn utf16(bytes: &[u8]) -> Option<String> {
+    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
+        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
+        _ => return None,
+    };
+    let units: Vec<_> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+    Some(String::from_utf16_lossy(&units))
+}
+
+/// Files that were joined have a mark where each of them began.
+fn uniform(text: &str) -> String {
+    text.trim_start_matches(BOM).replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n")
+}
+
+/// Reads a text file. Blocks.
+pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
+    decode(&read_bytes(file)?).with_context(|| file.display().to_string())
+}
+
+/// Reads standard input to its end. Blocks.
+pub(crate) fn read_stdin() -> anyhow::Result<String> {
+    decode(&limited(std::io::stdin()).context("cannot read standard input")?).context("standard input")
+}
+
+pub(super) fn read_bytes(file: &Path) -> anyhow::Result<Vec<u8>> {
+    File::open(file).map_err(Into::into).and_then(limited).with_context(|| format!("cannot read {}", file.display()))
+}
+
+fn limited(source: impl Read) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.take(FILE_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= FILE_MAX, "it is larger than {} MiB", FILE_MAX >> 20);
+    Ok(bytes)
+}
+
+/// A value without the white space, the byte order mark and one pair of quotes around it.
+pub(crate) fn bare(text: &str) -> &str {
+    let text = text.trim_matches(is_blank);
+    // The outer quotes of `"a","b"` are not a pair.
+    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote).filter(|inside| !inside.contains(quote));
+    ['"', '\''].into_iter().find_map(inside).map_or(text, |inside| inside.trim_matches(is_blank))
+}
+
+pub(super) fn is_blank(letter: char) -> bool {
+    letter.is_whitespace() || letter == BOM
+}
+
+/// The [`bare`] elements of a list with commas, without empty ones.
+pub(crate) fn list(text: &str) -> Vec<&str> {
+    bare(text).split(',').map(bare).filter(|element| !element.is_empty()).collect()
+}
