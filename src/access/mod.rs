@@ -24,7 +24,6 @@ use flotilla_raft::{Consensus, RepositoryName};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use sha2::Digest as _;
 use uuid::Uuid;
 
 use crate::documents::access::Permission;

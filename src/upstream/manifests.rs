@@ -7,7 +7,6 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError as _};
 use flotilla_raft::{Condition, RepositoryName, Tag, actor};
 use flotilla_storage::{Algorithm, Digest};
-use futures::FutureExt as _;
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,6 @@
 //! complete is read. **No error repeats any part of a text**, because it may be a private key: two texts with the same
 //! defect get the same error.
 
-use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::Context as _;

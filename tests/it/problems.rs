@@ -248,7 +248,9 @@ fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
 fn what_an_upgrade_leaves_to_do() -> Result<()> {
     let Some(former) = chaos_tests::tools::former()? else { return Ok(()) };
     on(Options { binary: Some(former), ..one_node() }, async |cluster, views| {
-        let settings = |tags: &str| format!("kind: settings\nimmutable_tags: [{{repositories: '**', tags: '{tags}'}}]");
+        let settings = |tags: &str| {
+            format!("kind: settings\nimmutable_tags: [{{name: releases, repositories: '**', tags: '{tags}'}}]")
+        };
         views.client.apply(&settings("v*, latest")).await?;
         cluster.node(0).set_program(&binary()?);
         restart(cluster, &[("--audit-max-size", "10")])?;

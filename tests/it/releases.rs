@@ -228,7 +228,11 @@ async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
     let mut found = BTreeMap::new();
     for path in paths {
         let reply = client.get(&path).await?;
-        let body = if reply.status == 200 { steady(reply.json()) } else { json!(reply.codes()) };
+        let mut body = if reply.status == 200 { steady(reply.json()) } else { json!(reply.codes()) };
+        if let Some(explanation) = body.as_object_mut().filter(|_| path.contains("/admission/")) {
+            // A field that 0.11.0 does not have.
+            explanation.retain(|name, _| name != "repository");
+        }
         found.insert(path, format!("{} {body}", reply.status));
     }
     // Refused in any case: if not because the tag is immutable, then because it does not have this digest.

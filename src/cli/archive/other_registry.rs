@@ -12,7 +12,7 @@ use flotilla_raft::rules::glob;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+use futures::{StreamExt as _, future, stream};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 

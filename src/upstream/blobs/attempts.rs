@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use flotilla_raft::{Member, NodeId};
-use futures::StreamExt as _;
 
 use super::Interrupted;
 use crate::remote::{Fault, RemoteError};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_raft::Member;
 use flotilla_storage::{Digest, StorageError};
-use futures::{StreamExt as _, TryStreamExt as _, future};
+use futures::future;
 
 use super::attempts::Attempts;
 use super::source::Incoming;

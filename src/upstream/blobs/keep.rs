@@ -7,7 +7,6 @@ use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
 use flotilla_raft::{Answer, Body, Command, Member, Refusal};
 use flotilla_storage::{SealError, StorageError};
-use futures::{StreamExt as _, TryStreamExt as _};
 use uuid::Uuid;
 
 use super::{BlobDownload, PAUSE};

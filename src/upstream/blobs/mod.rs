@@ -28,7 +28,6 @@ use std::time::Duration;
 use actix_web::http::StatusCode;
 use flotilla_raft::actor;
 use flotilla_storage::{Digest, StorageError};
-use futures::StreamExt as _;
 use tokio::sync::watch;
 
 use crate::remote::RemoteError;

@@ -10,7 +10,6 @@ use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use flotilla_storage::Digest;
 use futures::stream::{self};
-use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::{Arrival, PAUSE};
 use crate::http::error::{Code, HttpError};
