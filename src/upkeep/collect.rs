@@ -81,7 +81,7 @@ impl Upkeep {
         if !self.blobs.consensus().rules().collects_untagged() {
             return Ok(0);
         }
-        self.report_pulls().await;
+        self.report_pulls().await?;
         let (mut count, mut after) = (0, None::<RepositoryName>);
         let (in_force, in_use) = match futures::try_join!(self.current_rules(), self.in_use()) {
             Ok(known) => known,

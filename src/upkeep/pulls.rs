@@ -25,12 +25,16 @@ const ONE_ENTRY: usize = 200;
 
 /// The manifests that clients of this node pulled since the last report. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Pulls(Arc<Mutex<HashSet<(RepositoryName, Digest)>>>);
+pub(crate) struct Pulls {
+    noted: Arc<Mutex<HashSet<(RepositoryName, Digest)>>>,
+    /// Held during a report, so that a second one does not end while pulls are still on their way.
+    reporting: Arc<tokio::sync::Mutex<()>>,
+}
 
 impl Pulls {
     /// A client pulled a manifest, or asked whether it has the newest one.
     pub(crate) fn note(&self, repository: &RepositoryName, digest: &Digest) {
-        let mut noted = self.0.lock();
+        let mut noted = self.noted.lock();
         if noted.len() < NOTED_MAX {
             noted.insert((repository.clone(), *digest));
         }
@@ -49,8 +53,9 @@ impl Pulls {
         if !consensus.reaches_level(2).await {
             return Ok(());
         }
+        let _turn = self.reporting.lock().await;
         let (registry, now_ms) = (consensus.registry().clone(), consensus.now_ms());
-        let noted = std::mem::take(&mut *self.0.lock());
+        let noted = std::mem::take(&mut *self.noted.lock());
         // There may be many, and their rows may have to be read from the disk.
         let unknown = blocking(move || {
             let mut pulls = Vec::new();

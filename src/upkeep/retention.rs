@@ -5,7 +5,9 @@ use std::collections::{BinaryHeap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{Command, Condition, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, actor};
+use flotilla_raft::{
+    Command, Condition, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, actor,
+};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -111,7 +113,7 @@ impl Upkeep {
     /// # Errors
     /// There is no quorum, or this node's disk failed. Everything that was deleted before stays deleted.
     pub(crate) async fn delete_expired_tags(&self) -> Result<u64, CollectError> {
-        self.report_pulls().await;
+        self.report_pulls().await?;
         let in_force = self.current_rules().await?;
         self.delete_expired_by(in_force).await
     }
@@ -180,7 +182,7 @@ impl Upkeep {
         let in_force = self.current_rules().await?;
         match in_force.revision > 0 && self.is_in_force_for(&in_force, NOTICE) {
             true => {
-                self.report_pulls().await;
+                self.report_pulls().await?;
                 self.delete_expired_by(in_force).await
             }
             false => Ok(0),
@@ -301,8 +303,8 @@ impl Upkeep {
         Ok(found)
     }
 
-    /// Makes all nodes report which manifests their clients pulled.
-    pub(super) async fn report_pulls(&self) {
+    /// Makes all nodes report which manifests their clients pulled, and waits until this one has applied that.
+    pub(super) async fn report_pulls(&self) -> Result<(), ProposeError> {
         let (own, members) = (self.blobs.node_id(), self.blobs.consensus().members());
         let others = members.iter().filter(|member| member.id != own && self.blobs.consensus().reachable(member.id));
         let asked = others.map(|member| async move {
@@ -311,6 +313,7 @@ impl Upkeep {
             }
         });
         futures::join!(self.pulls().report(self.blobs.consensus()), futures::future::join_all(asked));
+        self.blobs.consensus().read_barrier().await.map(drop).map_err(|_| ProposeError::NoQuorum)
     }
 
     fn each_tag(
