@@ -16,7 +16,7 @@ replicas: 3
 hosts: []
 
 storage:
-  # Volume of each node. docs/install/helm.md says how to enlarge it later
+  # Volume of each node. docs/install/operate.md says how to enlarge it later
   size: 20Gi
   # Default: the default StorageClass
   className: ""

@@ -59,7 +59,7 @@ pub(super) struct Node {
     #[arg(help_heading = HEADING)]
     user: Option<UserOption>,
 
-    /// File with the cluster secret, to act as an administrator; default: cluster.secret in the data directory
+    /// File with the cluster secret, to act as an administrator; default: data/cluster.secret in the current directory
     #[arg(long, env = "FLOTILLA_SECRET_FILE", value_name = "FILE")]
     #[arg(help_heading = HEADING, value_parser = path::option())]
     secret_file: Option<PathBuf>,

@@ -15,7 +15,7 @@ use crate::audit::Action;
 use crate::documents::access::ANONYMOUS;
 use crate::timestamp::{now, rfc3339};
 
-/// Print who did what: the newest requests to all nodes, at most 1,000.
+/// Search the audit logs of all nodes, and print the newest 1,000 matching requests.
 ///
 /// Example: `flotilla audit --repository 'payments/**' --who robot:ci --since 1h`
 #[derive(Debug, clap::Args)]

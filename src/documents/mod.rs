@@ -374,7 +374,8 @@ mod tests {
     fn the_documents_of_the_documentation_are_valid() {
         for (file, names) in [
             ("docs/admission.md", &["production", "ours-alone", "no-surprises", "would-be-stricter", "default"][..]),
-            ("docs/api.md", &["default", "default"]),
+            ("docs/retention.md", &["default"]),
+            ("docs/settings.md", &["default"]),
         ] {
             let text = std::fs::read_to_string(file).expect("a file");
             let blocks = text.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());

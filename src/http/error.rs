@@ -166,8 +166,11 @@ impl HttpError {
 
     /// 416 if none of the requested ranges exist.
     pub(crate) fn range_not_satisfiable(size: u64) -> Self {
-        let error =
-            Self::new(StatusCode::RANGE_NOT_SATISFIABLE, Code::SizeInvalid, format!("the content has {size} bytes"));
+        let error = Self::new(
+            StatusCode::RANGE_NOT_SATISFIABLE,
+            Code::SizeInvalid,
+            format!("the range is outside the content, which has {size} bytes"),
+        );
         error
             .header(CONTENT_RANGE, checked(format_args!("bytes */{size}")))
             .header(ACCEPT_RANGES, HeaderValue::from_static("bytes"))
@@ -414,7 +417,7 @@ fn condition_failed(message: String, current: Option<Digest>) -> HttpError {
 fn content_missing(digests: &[Digest]) -> HttpError {
     let entry = |digest: &Digest| Entry {
         code: Code::ManifestBlobUnknown,
-        message: format!("the manifest names {digest}, which is not in the repository"),
+        message: format!("the manifest refers to {digest}, which is not in the repository: push it first"),
         detail: Some(json!({ "digest": digest })),
     };
     HttpError { status: StatusCode::BAD_REQUEST, entries: digests.iter().map(entry).collect(), headers: Vec::new() }

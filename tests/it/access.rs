@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::fixture::{RUNTIME, SOON, ZEROS, add, each, flotilla, is_error, on_cluster_with};
 
 /// Every route and method, with the permission that it needs: `open` to everyone, or only a `login`.
-const ROUTES: &[(&str, &str, &str)] = &[
+pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/startupz", "open"),
     ("GET", "/healthz", "open"),
     ("GET", "/readyz", "open"),

@@ -41,6 +41,7 @@ mod placement;
 mod probes;
 mod problems;
 mod recovery;
+mod reference;
 mod referrers;
 mod releases;
 mod retention;

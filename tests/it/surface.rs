@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::fixture::{RUNTIME, SOON};
 
-fn read(file: &str) -> Result<String> {
+pub(crate) fn read(file: &str) -> Result<String> {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).context(file.to_owned())
 }
 
@@ -115,6 +115,7 @@ fn metrics_and_labels_that_a_release_offered_are_still_there() -> Result<()> {
             labels.split("\",").filter_map(|one| one.split_once('=')).map(|(label, _)| format!("{name} {label}")),
         );
     }
+    crate::reference::metrics(&page)?;
     still_offered("metrics.txt", lines)
 }
 

@@ -21,7 +21,7 @@ spec:
     - port: http
       scheme: {{ include "flotilla.scheme" . }}
       {{- if eq (include "flotilla.scheme" .) "https" }}
-      # Metrics contain no names, and Prometheus sends no password.
+      # Metrics name no repositories or accounts, and Prometheus sends no password.
       tlsConfig:
         insecureSkipVerify: true
       {{- end }}

@@ -1,0 +1,132 @@
+//! The tables of the manual that are generated from the code. `UPDATE_DOCS=1` rewrites them.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::access::ROUTES;
+use crate::surface::read;
+
+/// Commands, with a request that needs the same permission.
+const COMMANDS: &[(&str, &str)] = &[
+    ("docker pull", "GET /v2/{repository}/manifests/{reference}"),
+    ("docker push, import", "PUT /v2/{repository}/manifests/{reference}"),
+    ("tag list", "GET /v2/{repository}/tags/list"),
+    ("tag delete", "DELETE /v2/{repository}/manifests/{reference}"),
+    ("tag history", "GET /api/v1/repositories/{repository}/tags/{tag}/history"),
+    ("tag rollback", "POST /api/v1/repositories/{repository}/tags/{tag}/rollback"),
+    ("tag move", "POST /api/v1/transactions"),
+    ("export", "GET /api/v1/images"),
+    ("watch", "GET /api/v1/watch"),
+    ("repository list", "GET /api/v1/repositories"),
+    ("repository delete", "DELETE /api/v1/repositories/{repository}"),
+    ("status", "GET /api/v1/cluster"),
+    ("audit", "GET /api/v1/audit"),
+    ("access can", "GET /api/v1/access/explain"),
+    ("policy explain", "GET /api/v1/admission/explain"),
+    ("get, history", "GET /api/v1/documents"),
+    ("apply, user, robot, import --everything", "PUT /api/v1/documents"),
+    ("delete", "DELETE /api/v1/documents/{kind}/{name}"),
+    ("rollback", "POST /api/v1/documents/{kind}/{name}/rollback"),
+    ("gc plan", "GET /api/v1/gc/plan"),
+    ("gc explain", "GET /api/v1/gc/blobs/{digest}"),
+    ("gc run", "POST /api/v1/gc/run"),
+    ("retention plan", "GET /api/v1/retention/plan"),
+    ("retention run", "POST /api/v1/retention/run"),
+    ("scrub status", "GET /api/v1/scrub"),
+    ("scrub run", "POST /api/v1/scrub"),
+    ("node", "DELETE /api/v1/nodes/{node}"),
+    ("cluster upgrade", "POST /api/v1/cluster/upgrade"),
+];
+
+/// Limits, with the file and the constant that set them.
+const LIMITS: &[(&str, &str, &str)] = &[
+    ("Users, robots, policies and other documents together", "raft/src/state_machine/documents.rs", "DOCUMENTS_MAX"),
+    ("Versions of a document that are kept", "raft/src/state_machine/documents.rs", "VERSIONS_MAX"),
+    ("Bytes of a document", "src/documents/mod.rs", "DOCUMENT_MAX"),
+    ("Bytes of all documents in one `apply`", "src/documents/mod.rs", "CHANGE_MAX"),
+    ("Access rules", "src/documents/access.rs", "RULES_MAX"),
+    ("Groups of an account", "src/documents/account.rs", "GROUPS_MAX"),
+    ("Tokens of a robot", "src/documents/account.rs", "TOKENS_MAX"),
+    ("Retention rules; quotas", "src/documents/retention.rs", "LIST_MAX"),
+    ("Segments in the path of a quota", "raft/src/rules.rs", "QUOTA_DEPTH"),
+    ("Voters", "src/config.rs", "MAX_VOTERS"),
+    ("Copies of a blob", "src/documents/settings.rs", "REPLICAS_MAX"),
+    ("Connections to a node, if it can open four times as many files", "src/ports.rs", "CONNECTIONS_MAX"),
+    ("Clients that watch a node", "src/feed/subscribers.rs", "WATCHERS_MAX"),
+    ("Changes in a transaction", "src/api/transaction.rs", "CHANGES_MAX"),
+    ("Tags in one `PUT`", "src/oci/manifests.rs", "TAG_PARAMETERS_MAX"),
+    ("Tags in one page of a list", "src/oci/tags.rs", "PAGE_MAX"),
+    ("Ranges in one request", "src/oci/content/ranges.rs", "RANGES_MAX"),
+];
+
+/// Compares the table between two comments in a page.
+fn table<const N: usize>(file: &str, name: &str, head: [&str; N], rows: &[[String; N]]) -> Result<()> {
+    let (page, mark) = (read(file)?, format!("<!-- generated: {name} -->\n"));
+    let (before, rest) = page.split_once(&mark).context(mark.clone())?;
+    let (_, after) = rest.split_once("<!-- end -->").context("the table has no end")?;
+    let lines = [head.join(" | "), ["---"; N].join(" | ")].into_iter().chain(rows.iter().map(|row| row.join(" | ")));
+    let lines: String = lines.map(|line| format!("| {line} |\n")).collect();
+    let wanted = format!("{before}{mark}\n{lines}\n<!-- end -->{after}");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return Ok(std::fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join(file), wanted)?);
+    }
+    ensure!(page == wanted, "{file} is out of date: run this test with UPDATE_DOCS=1");
+    Ok(())
+}
+
+/// Compares the manual with the metrics of a node that uses all features.
+pub(crate) fn metrics(page: &str) -> Result<()> {
+    let comments = |kind| page.lines().filter_map(move |line| line.strip_prefix(kind)?.split_once(' '));
+    let row = |((name, help), (_, kind)): ((&str, &str), (&str, &str))| {
+        let suffix = if kind == "counter" { "_total" } else { "" };
+        [format!("`{name}{suffix}`"), kind.to_owned(), help.trim_end_matches('.').to_owned()]
+    };
+    let mut rows: Vec<_> = comments("# HELP ").zip(comments("# TYPE ")).map(row).collect();
+    rows.sort();
+    table("docs/monitoring.md", "metrics", ["Metric", "Type", "Meaning"], &rows)
+}
+
+/// The example file is generated from the settings of a node.
+#[test]
+fn the_manual_lists_all_settings_with_their_defaults() -> Result<()> {
+    let (mut section, mut rows) = (String::new(), Vec::new());
+    for block in read("deploy/flotilla.toml")?.split("\n\n").skip(1) {
+        let Some((help, setting)) = block.trim_end().rsplit_once("\n#") else {
+            section = format!("{}.", block.trim_matches(['[', ']']));
+            continue;
+        };
+        let (name, value) = setting.split_once(" = ").context("a setting")?;
+        let value = value.trim_matches(['[', ']', '"']);
+        let default = if value.starts_with(char::is_uppercase) { String::new() } else { format!("`{value}`") };
+        rows.push([format!("`{section}{name}`"), default, help[2..].replace("\n# - ", "<br>").replace("\n#", "")]);
+    }
+    table("docs/configuration.md", "configuration", ["Setting", "Default", "Meaning"], &rows)
+}
+
+/// Another test asks real nodes for each of [`ROUTES`], with every permission.
+#[test]
+fn the_manual_lists_the_permission_of_each_command() -> Result<()> {
+    let mut needed = Vec::new();
+    for (commands, request) in COMMANDS {
+        let route = ROUTES.iter().find(|(method, path, _)| *request == format!("{method} {path}")).context(*request)?;
+        needed.extend(commands.split(", ").map(|command| (route.2, format!("`{command}`"))));
+    }
+    let rows = ["pull", "push", "manage", "audit", "admin"].map(|permission| {
+        let commands = needed.iter().filter(|(needs, _)| *needs == permission).map(|(_, command)| command.as_str());
+        [format!("`{permission}`"), commands.collect::<Vec<_>>().join(", ")]
+    });
+    table("docs/commands.md", "permissions", ["Permission", "Commands"], &rows)
+}
+
+#[test]
+fn the_manual_lists_the_limits() -> Result<()> {
+    let mut rows = Vec::new();
+    for (what, file, constant) in LIMITS {
+        let code = read(file)?;
+        let line = code.lines().find(|line| line.contains(&format!("const {constant}:"))).context(*constant)?;
+        let value = line.split(['=', ';']).nth(1).context("a value")?.trim();
+        rows.push([(*what).to_owned(), value.replace('_', "").replace("<< 10", "KiB").replace("<< 20", "MiB")]);
+    }
+    table("docs/sizing.md", "limits", ["What", "At most"], &rows)
+}
