@@ -81,7 +81,7 @@ pub(super) struct Replace {
 /// Remove a member for good.
 ///
 /// This is refused if the cluster would lose its majority, or if the last copy of a blob might be lost. To join again,
-/// the node needs an empty data directory.
+/// run `flotilla node rebuild` on the node, or give it an empty data directory.
 #[derive(Debug, clap::Args)]
 pub(super) struct Remove {
     /// The name of the member, or its id if the name is not unique

@@ -343,7 +343,15 @@ impl Guard {
         let resource = route.resource();
         if resource.answers == Answers::Always {
             // There is no state to show yet, and there are no accounts to log in with.
-            return if resource.is_probe() { Ok(()) } else { self.check_membership() };
+            if resource.is_probe() {
+                return Ok(());
+            }
+            self.check_membership()?;
+            return if self.access.cluster()?.is_nil() {
+                Err(not_ready("the cluster is being formed"))
+            } else {
+                Ok(())
+            };
         }
         if self.readiness.is_stopping() && !finishes_upload(route) {
             return Err(not_ready("this node is stopping"));
@@ -418,6 +426,7 @@ pub(crate) async fn guard(
     guard.origins.share(origin, headers);
     if names_cluster
         && let Ok(cluster) = guard.access.cluster()
+        && !cluster.is_nil()
         && let Ok(cluster) = HeaderValue::try_from(cluster.to_string())
     {
         headers.insert(HeaderName::from_static(FLOTILLA_CLUSTER), cluster);

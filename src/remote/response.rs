@@ -103,4 +103,5 @@ fn reason(body: &[u8]) -> String {
 /// An error with its causes, but without the URL, which may contain a signature.
 pub(super) fn causes(error: reqwest::Error) -> String {
     format!("{:#}", anyhow::Error::new(error.without_url()))
+        .replace("error sending request: client error (Connect): ", "")
 }

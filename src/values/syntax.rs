@@ -5,11 +5,14 @@ use serde::{Deserialize, Deserializer};
 use serde_saphyr::UserMessageFormatter;
 
 const STARS: &str = "put patterns that begin with * in quotes";
+const FENCE: &str = "remove the Markdown fence (```)";
+const NO_BREAK: &str = "replace the no-break space with an ordinary one";
 const COMMENT: &str = "JSON has no comments, and those of YAML begin with #: remove the comment";
 
 /// How a message of the YAML parser begins, and what it means.
-const YAML: [(&str, &str); 16] = [
+const YAML: [(&str, &str); 17] = [
     ("duplicate mapping key `kind`", "separate documents with a line ---: there is a second `kind`"),
+    ("unexpected character: ``", FENCE),
     ("reference to unknown value", STARS),
     ("while scanning an anchor or alias", STARS),
     ("externally tagged enum", "expected a single word, not a list"),
@@ -36,10 +39,14 @@ pub(crate) fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     if let Some(line) = text.lines().position(is_comment) {
         return Err(format!("{COMMENT} at line {}", line + 1));
     }
+    if let Some(line) = text.lines().position(has_no_break_space) {
+        return Err(format!("{NO_BREAK} at line {}", line + 1));
+    }
     let cause = YAML.iter().find(|(said, _)| message.starts_with(said)).map_or(&*message, |(_, cause)| cause);
-    let Some((line, column)) = place else { return Err(cause.to_owned()) };
+    let cause = cause.replace("unknown variant", "unknown value");
+    let Some((line, column)) = place else { return Err(cause) };
     let choices = message.starts_with("externally tagged").then(|| choices::<T>(text, line, column)).flatten();
-    Err(format!("{} at line {line}, column {column}", choices.as_deref().unwrap_or(cause)))
+    Err(format!("{} at line {line}, column {column}", choices.unwrap_or(cause)))
 }
 
 /// An error is the message with its line and column.
@@ -62,6 +69,12 @@ fn choices<T: DeserializeOwned>(text: &str, line: usize, column: usize) -> Optio
     wrong.replace_range(begin..=begin + wrong[begin..].find(']')?, "x");
     let (message, _) = parse_yaml::<T>(&lines.join("\n")).err()?;
     Some(format!("{}, not a list", message.split_once("`x`, ")?.1))
+}
+
+/// Text from web pages and chats has them. They only do harm in the indentation, and before a value.
+fn has_no_break_space(line: &str) -> bool {
+    let line = line.split('#').next().unwrap_or_default().trim_start_matches([' ', '-']);
+    line.starts_with('\u{a0}') || [":\u{a0}", "=\u{a0}", "\u{a0}="].iter().any(|around| line.contains(around))
 }
 
 /// Lines of base64 may begin with two slashes as well.
@@ -89,6 +102,8 @@ pub(crate) fn json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 pub(crate) fn toml_cause(message: &str, line: &str) -> String {
     let value = line.split_once('=').map(|(_, value)| value.trim_start_matches([' ', '\t', '[']));
     match value.and_then(|value| value.chars().next()) {
+        _ if has_no_break_space(line) => NO_BREAK.to_owned(),
+        _ if line.starts_with("```") => FENCE.to_owned(),
         _ if message.contains("duplicate") => "this is set twice: remove one".to_owned(),
         Some('“' | '”' | '„' | '‘' | '’') => {
             "use straight quotes (\") instead of typographic ones".to_owned()

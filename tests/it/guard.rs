@@ -51,7 +51,7 @@ fn clients_that_stop_reading_are_disconnected() -> Result<()> {
         })
         .await?;
         ensure!(client.get("/readyz").await?.expect(&[200])?.took < Duration::from_secs(1), "it is busy with them");
-        until_ok(BODY_TIMEOUT * 4, "they are gone", async || {
+        until_ok(BODY_TIMEOUT * 3 + SOON, "they are gone", async || {
             let count = in_flight(cluster, node).await?;
             ensure!(count < STALLED_CLIENTS as f64 / 10.0, "{count} in flight");
             Ok(())

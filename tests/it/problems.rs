@@ -265,3 +265,22 @@ fn what_an_upgrade_leaves_to_do() -> Result<()> {
         views.lose(cluster, "setting_ineffective").await
     })
 }
+
+#[test]
+fn status_waits_for_a_cluster_that_has_not_formed_yet() -> Result<()> {
+    RUNTIME.block_on(async {
+        let cluster = Cluster::launch(&Options { auth: true, ..Options::default() })?;
+        cluster.node(2).kill();
+        let views = Views::of(&cluster);
+        let requests = async || Ok(views.client.get("/metrics").await?.text());
+        until_ok(SOON, "the first node listens", requests).await?;
+        let form = async {
+            let was_asked = async || requests().await?.find("/api/v1/cluster").context("no request yet");
+            until_ok(SOON, "the command has asked", was_asked).await?;
+            cluster.node(2).restart()
+        };
+        let ((is_healthy, said), ()) = tokio::try_join!(views.run(&["status", "--wait", "1m"]), form)?;
+        ensure!(is_healthy, "{said}");
+        Ok(())
+    })
+}

@@ -43,8 +43,8 @@ const COMMANDS: &[(&str, &str)] = &[
 const LIMITS: &[(&str, &str, &str)] = &[
     ("Users, robots, policies and other documents together", "raft/src/state_machine/documents.rs", "DOCUMENTS_MAX"),
     ("Versions of a document that are kept", "raft/src/state_machine/documents.rs", "VERSIONS_MAX"),
-    ("Bytes of a document", "src/documents/mod.rs", "DOCUMENT_MAX"),
-    ("Bytes of all documents in one `apply`", "src/documents/mod.rs", "CHANGE_MAX"),
+    ("Size of a document", "src/documents/mod.rs", "DOCUMENT_MAX"),
+    ("Size of all documents in one `apply`", "src/documents/mod.rs", "CHANGE_MAX"),
     ("Access rules", "src/documents/access.rs", "RULES_MAX"),
     ("Groups of an account", "src/documents/account.rs", "GROUPS_MAX"),
     ("Tokens of a robot", "src/documents/account.rs", "TOKENS_MAX"),

@@ -292,13 +292,15 @@ impl Import {
             bail!("{archive} is not an archive: it has no {INDEX}");
         }
         let Some(revision) = self.revision else { return archive.get(INDEX).await };
+        let mut others = Vec::new();
         for export in archive.list(EXPORTS).await? {
             let index: Index = archive.get(export.location.as_ref()).await?;
-            if index.annotations.get(REVISION).is_some_and(|found| *found == revision.to_string()) {
-                return Ok(index);
+            match index.annotations.get(REVISION) {
+                Some(found) if *found == revision.to_string() => return Ok(index),
+                other => others.extend(other.cloned()),
             }
         }
-        bail!("{archive} has no export of revision {revision}")
+        bail!("{archive} has no export of revision {revision}; it has [{}]", others.join(", "))
     }
 
     /// Where an image belongs.

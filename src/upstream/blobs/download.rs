@@ -27,7 +27,7 @@ impl BlobDownload {
         let end = self.fetch().await;
         let Self { fetcher, cached, digest, progress, .. } = self;
         if let Err(problem) = &end {
-            tracing::warn!(%problem, repository = %cached.repository, %digest, "cannot fetch a blob");
+            tracing::warn!(error = %problem, repository = %cached.repository, %digest, "cannot fetch a blob");
         }
         let is_wrong = end.as_ref().is_err_and(RemoteError::is_invalid);
         progress.send_modify(|progress| progress.end = Some(end));
