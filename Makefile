@@ -83,6 +83,7 @@ chaos: ## Run all fault tests on the release build. Takes about two hours
 	$(CHAOS) garbage --kills
 	$(CHAOS) admission --reviews 100000 --kills 10
 	$(CHAOS) kubernetes
+	$(CHAOS) pod-logins
 	$(CHAOS) drill --times 5
 # A program with bugs must not stay where somebody could use it.
 	cargo build --release --locked --workspace --features planted-bugs

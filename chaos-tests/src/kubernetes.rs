@@ -97,8 +97,10 @@ impl Kubernetes {
         address: SocketAddrV4,
     ) -> anyhow::Result<Self> {
         // There is no kube-proxy, so webhooks are called at the addresses of their pods.
-        let routing = ["--enable-aggregator-routing=true"];
-        let mut kubernetes = Self::launch([etcd, api_server, kubectl], address, &routing).await?;
+        let routing = "--enable-aggregator-routing=true";
+        // Kubelets may only do what they may in a real cluster.
+        let others = [routing, "--authorization-mode=Node", "--enable-admission-plugins=NodeRestriction"];
+        let mut kubernetes = Self::launch([etcd, api_server, kubectl], address, &others).await?;
         let mut command = Command::new(manager);
         command.arg("--kubeconfig").arg(kubernetes.kubeconfig());
         command.arg("--service-account-private-key-file").arg(kubernetes.path("service-accounts.key"));

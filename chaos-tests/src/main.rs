@@ -107,6 +107,8 @@ enum Scenario {
         #[arg(long)]
         short: bool,
     },
+    /// A real kubelet pulls private images without a Secret, with the credential provider that the Helm chart installs.
+    PodLogins,
     /// Upgrades five nodes of the last release one by one under load, and back again: no pull fails, no push is lost.
     Upgrade,
     /// Compares the results of `flotilla drill` with those of an independent client.
@@ -182,7 +184,12 @@ impl Scenario {
     fn is_enclosed(&self) -> bool {
         matches!(
             self,
-            Self::Run { .. } | Self::Kubernetes { .. } | Self::Crash { .. } | Self::FullDisk | Self::CiPushes { .. }
+            Self::Run { .. }
+                | Self::Kubernetes { .. }
+                | Self::PodLogins
+                | Self::Crash { .. }
+                | Self::FullDisk
+                | Self::CiPushes { .. }
         )
     }
 }
@@ -228,6 +235,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Garbage { pushes, kills } => scenarios::garbage(pushes, kills, seed).await,
         Scenario::Admission { reviews, kills } => scenarios::admission(AdmissionSize { reviews, kills }).await,
         Scenario::Kubernetes { short } => scenarios::kubernetes(short, seed).await,
+        Scenario::PodLogins => scenarios::pod_logins().await,
         Scenario::Upgrade => scenarios::upgrade(seed).await,
         Scenario::Drill { times } => scenarios::drill(times, seed).await,
         Scenario::Damage => scenarios::damage::damage().await,

@@ -59,6 +59,12 @@ nodeSetup:
   enabled: true
   # Other names of the registry in images, with the port if there is one, such as registry.example.com:5000
   registries: []
+  # Install the kubelet's credential provider, so that pods log in with their ServiceAccounts and need no pull secret. The
+  # kubelets must be restarted once: see docs/install/pod-logins.md. It has no effect before Kubernetes 1.34
+  credentialProvider: true
+
+# Let the ServiceAccounts of all namespaces pull all images. To allow less, use access rules instead
+podsMayPull: false
 
 # Restrict the port between the nodes to the nodes
 networkPolicy:

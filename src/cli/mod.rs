@@ -12,6 +12,7 @@ mod audit;
 mod check_config;
 mod cluster;
 mod completions;
+mod credential_provider;
 mod data_dir;
 mod dev;
 mod documents;
@@ -77,6 +78,7 @@ enum Command {
     #[command(subcommand)]
     Node(node::NodeCommand),
     NodeSetup(node_setup::NodeSetup),
+    CredentialProvider(credential_provider::CredentialProvider),
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
     #[command(subcommand)]
@@ -129,6 +131,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Gc(gc) => gc.run(),
         Command::Node(node) => node.run(),
         Command::NodeSetup(node_setup) => node_setup.run(),
+        Command::CredentialProvider(provider) => provider.run(),
         Command::Policy(policy) => policy.run(),
         Command::Repository(repository) => repository.run(),
         Command::Retention(retention) => retention.run(),

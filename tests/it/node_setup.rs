@@ -16,7 +16,7 @@ use chaos_tests::image::{Image, random_bytes, sha256};
 use chaos_tests::process::{self, Signal};
 use chaos_tests::wait::until_ok;
 use chaos_tests::{pods, tools};
-use serde_json::json;
+use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpStream;
 
@@ -52,6 +52,41 @@ fn containerd_pulls_whatever_happens_to_the_first_node() -> Result<()> {
         let result = pulls_from(&cluster, &program, programs, folder.path()).await;
         cluster.judged(result)
     })
+}
+
+/// `chaos-tests pod-logins` does this with a real kubelet.
+#[test]
+fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    fs::create_dir_all(root.path().join("var/lib/rancher/k3s/agent"))?;
+    let set_up = |more: &[&str]| {
+        let arguments = ["node-setup", "--root", root.path().to_str().context("a path")?, "--registry", REGISTRY];
+        let (done, said) = RUNTIME.block_on(flotilla(&[&arguments, more].concat()))?;
+        ensure!(done, "{said}");
+        Ok(said)
+    };
+    let said = set_up(&["--registry=quay.io", "--mirror=https://127.0.0.1:5000", "--credentials-for", REGISTRY])?;
+    ensure!(said.contains("restart k3s"), "{said}");
+    let directory = root.path().join("var/lib/rancher/credentialprovider");
+    let provider = || {
+        let config: Value = serde_saphyr::from_str(&fs::read_to_string(directory.join("config.yaml"))?)?;
+        anyhow::Ok(config["providers"][0].clone())
+    };
+    let entry = provider()?;
+    ensure!(entry["matchImages"] == json!([REGISTRY]), "{entry}");
+
+    let request = root.path().join("request.json");
+    let (kind, version) = ("CredentialProviderRequest", &entry["apiVersion"]);
+    let asked = json!({"kind": kind, "apiVersion": version, "image": SMALL, "serviceAccountToken": "a.b.c"});
+    fs::write(&request, asked.to_string())?;
+    let mut command = Command::new(directory.join("bin").join(entry["name"].as_str().context("a name")?));
+    command.args(serde_json::from_value::<Vec<String>>(entry["args"].clone())?).stdin(fs::File::open(request)?);
+    let response: Value = serde_json::from_slice(&command.output()?.stdout)?;
+    ensure!(response["auth"][REGISTRY]["password"] == "a.b.c", "{response}");
+
+    set_up(&["--remove"])?;
+    ensure!(provider()?["tokenAttributes"].is_null(), "{}", provider()?);
+    Ok(())
 }
 
 /// A program that runs `flotilla` where the names of the Services can be resolved, as in a pod.

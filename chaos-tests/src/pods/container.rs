@@ -30,6 +30,13 @@ impl Pod {
         &self.object["spec"]["containers"][0]
     }
 
+    /// The machine that a DaemonSet created it for.
+    pub(super) fn wanted_machine(&self) -> Option<&str> {
+        let required =
+            &self.object["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+        required["nodeSelectorTerms"][0]["matchFields"][0]["values"][0].as_str()
+    }
+
     /// The path of an object in the pod's namespace.
     pub(super) fn path(&self, kind: &str, name: &str) -> String {
         format!("/api/v1/namespaces/{}/{kind}/{name}", self.namespace)

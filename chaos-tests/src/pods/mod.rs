@@ -10,6 +10,7 @@ mod container;
 mod kubelet;
 mod network;
 mod probe;
+mod real_kubelet;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,7 @@ use tokio::time::sleep;
 
 pub(crate) use network::run;
 pub use network::{allowed, enclosed};
+pub use real_kubelet::RealKubelet;
 
 use crate::client::{Client, Method, trusting_http};
 use crate::cluster::binary;
@@ -39,7 +41,7 @@ use network::{GATEWAY, Network};
 
 const ENTER: &str = include_str!("enter.sh");
 
-/// The name of the only machine.
+/// The name of the stand-in's machine.
 const MACHINE: &str = "machine";
 
 /// The directory with the files of that machine.
@@ -201,7 +203,7 @@ async fn run_all(machine: Arc<Machine>, path: String) {
         let listed = machine.api.get(&path).await.map_or(Value::Null, |reply| reply.json());
         for pod in list(&listed["items"]).cloned().filter_map(|pod| Pod::new(pod).ok()) {
             let is_running = known.get(&pod.uid).is_some_and(|task: &tokio::task::AbortHandle| !task.is_finished());
-            if is_running {
+            if is_running || pod.wanted_machine().is_some_and(|name| name != MACHINE) {
                 continue;
             }
             let (uid, machine) = (pod.uid.clone(), Arc::clone(&machine));

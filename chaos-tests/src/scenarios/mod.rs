@@ -45,7 +45,7 @@ pub use garbage::garbage;
 pub use import::import;
 pub use kill_all::kill_all;
 pub use kill_leader::{handover, kill_leader};
-pub use kubernetes::kubernetes;
+pub use kubernetes::{kubernetes, pod_logins};
 pub use limited_import::limited_import;
 pub use long_run::long_run;
 pub use million::million;

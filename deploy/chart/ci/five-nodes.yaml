@@ -1,5 +1,7 @@
 image: {repository: registry.example.com/flotilla}
 replicas: 5
-nodeSetup: {registries: ["registry.example.com:5000"]}
+hosts: [registry.example.com]
+nodeSetup: {registries: ["registry.example.com:5000", quay.io]}
+podsMayPull: true
 monitoring: {enabled: true}
 backup: {enabled: true, claim: backup, keep: 30}

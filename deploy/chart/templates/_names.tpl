@@ -48,3 +48,21 @@ of the pods' Services.
 {{- define "flotilla.nodeSetup" -}}
 {{- if and .Values.nodeSetup.enabled (not (include "flotilla.certificate" .)) }}true{{ end -}}
 {{- end }}
+
+{{/*
+Not empty if the machines get the kubelet's credential provider. Kubelets before 1.34 do not start with it, and they may be
+older than the API server. Without HTTPS, nodes refuse logins, so even public images could no longer be pulled.
+*/}}
+{{- define "flotilla.credentialProvider" -}}
+{{- $auth := get .Values.settings "FLOTILLA_AUTH" -}}
+{{- $has_logins := and (ne $auth "off") (or (eq (include "flotilla.scheme" .) "https") (eq $auth "insecure")) -}}
+{{- if and $has_logins (include "flotilla.nodeSetup" .) (ne (toString .Values.nodeSetup.credentialProvider) "false") -}}
+{{- $is_supported := semverCompare ">=1.34.0-0" .Capabilities.KubeVersion.Version -}}
+{{- range (lookup "v1" "Node" "" "").items -}}
+{{- with dig "status" "nodeInfo" "kubeletVersion" "" . -}}
+{{- $is_supported = and $is_supported (semverCompare ">=1.34.0-0" .) -}}
+{{- end -}}
+{{- end -}}
+{{- if $is_supported }}true{{ end -}}
+{{- end -}}
+{{- end }}

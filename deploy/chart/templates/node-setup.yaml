@@ -48,6 +48,15 @@ spec:
             {{- range prepend .Values.nodeSetup.registries (printf "%s.%s.svc:5000" $name .Release.Namespace) }}
             - --registry={{ . }}
             {{- end }}
+            {{- if include "flotilla.credentialProvider" . }}
+            - --credentials-for={{ $name }}.{{ .Release.Namespace }}.svc:5000
+            {{- /* The others may be mirrored registries, which must not get the tokens of pods. */}}
+            {{- range .Values.nodeSetup.registries }}
+            {{- if has (splitList ":" . | first) $.Values.hosts }}
+            - --credentials-for={{ . }}
+            {{- end }}
+            {{- end }}
+            {{- end }}
             {{- range until (int .Values.replicas) }}
             - --mirror={{ $scheme }}://{{ $name }}-{{ . }}.{{ $.Release.Namespace }}.svc:5000
             {{- end }}

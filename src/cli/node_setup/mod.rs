@@ -1,13 +1,16 @@
-//! `flotilla node-setup`: tells the containerd of a machine where it can pull the images of this registry.
+//! `flotilla node-setup`: tells the containerd of a machine where it can pull the images of this registry, and its
+//! kubelet how to log in.
 
 mod containerd;
 mod files;
+mod kubelet;
+mod provider;
 
 use std::fmt::Write as _;
-use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use std::{env, fs};
 
 use anyhow::Context as _;
 use reqwest::Url;
@@ -19,6 +22,8 @@ use super::output::say;
 use crate::values::{pem, registry_host, text, url};
 use containerd::{Containerd, below};
 use files::Setup;
+use kubelet::Kubelet;
+use provider::Provider;
 
 /// How often `--watch` looks for changes.
 const LOOK_EACH: Duration = Duration::from_secs(10);
@@ -31,8 +36,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
 /// Configure containerd on this machine to pull images from the registry.
 ///
-/// containerd then tries each node until one answers. Files that this command did not write are never changed. Works
-/// with the containerd of k3s and RKE2, too. The Helm chart runs this command on every machine of a cluster.
+/// containerd then tries each node until one answers. Its files are never changed unless this command wrote them. Works
+/// with k3s and RKE2, too. The Helm chart runs this command on every machine of a cluster.
 ///
 /// Example: `flotilla node-setup --registry registry.example.com:5000 --ca ca.crt --mirror https://n1.example:5000
 /// --mirror https://n2.example:5000`
@@ -50,6 +55,12 @@ pub(super) struct NodeSetup {
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 
+    /// Install the kubelet's credential provider, so that pods log in at this registry with their ServiceAccounts. May be
+    /// repeated. Never name a registry that is only mirrored: it would get their tokens. Kubelets before 1.34 do not
+    /// start with this provider
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = own_registry)]
+    credentials_for: Vec<String>,
+
     /// Where the root directory of the machine is mounted
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
@@ -60,7 +71,7 @@ pub(super) struct NodeSetup {
     watch: bool,
 
     /// Delete the files. Use the same registries as before, in the same order
-    #[arg(long, conflicts_with_all = ["mirrors", "ca", "watch"])]
+    #[arg(long, conflicts_with_all = ["mirrors", "ca", "credentials_for", "watch"])]
     remove: bool,
 }
 
@@ -68,11 +79,15 @@ impl NodeSetup {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         if self.remove {
             self.remove(|registry| self.registries.contains(registry))?;
+            self.remove_provider()?;
         } else if self.watch {
             super::api::run(self.follow())?;
         } else {
             let done = super::api::run(self.set_up())?;
             say(done);
+            if !self.credentials_for.is_empty() {
+                say(self.install_provider()?);
+            }
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -100,6 +115,30 @@ impl NodeSetup {
         }
         said.extend(containerd.advice);
         Ok(said.trim_end().to_owned())
+    }
+
+    /// Returns what an operator should know.
+    fn install_provider(&self) -> anyhow::Result<String> {
+        let kubelet = Kubelet::find(&self.root);
+        let provider = Provider::of(&self.root, &kubelet, self.owner());
+        let installed = provider.install(&env::current_exe()?, &self.credentials_for);
+        installed.context("cannot install the credential provider")?;
+        Ok(format!(
+            "{}: the credential provider is in {}. For pods to pull without a secret, {}",
+            self.credentials_for.join(", "),
+            kubelet.config.display(),
+            kubelet.advice
+        ))
+    }
+
+    fn remove_provider(&self) -> anyhow::Result<()> {
+        // It is in the usual place, too, if it was installed while the kubelet did not run.
+        for kubelet in [Kubelet::find(&self.root), Kubelet::usual(&self.root)] {
+            if Provider::of(&self.root, &kubelet, self.owner()).remove()? {
+                say(format_args!("removed the credential provider from {}", kubelet.config.display()));
+            }
+        }
+        Ok(())
     }
 
     fn owner(&self) -> &str {
@@ -131,7 +170,12 @@ impl NodeSetup {
                 Ok(done) => self.remove(|registry| !self.registries.contains(registry)).map(|()| done),
                 error => error,
             };
-            let now = now.unwrap_or_else(|error| format!("{error:#}; retrying"));
+            let provider = match self.credentials_for.is_empty() {
+                true => self.remove_provider().map(|()| String::new()),
+                false => self.install_provider(),
+            };
+            let now = [now, provider].map(|done| done.unwrap_or_else(|error| format!("{error:#}; retrying")));
+            let now = now.join("\n").trim_end().to_owned();
             if now != told {
                 say(&now);
                 told = now;
@@ -151,7 +195,7 @@ impl NodeSetup {
                 return Ok(());
             }
         }
-        self.remove(|_| true)
+        self.remove(|_| true).and(self.remove_provider())
     }
 }
 
@@ -180,6 +224,15 @@ fn registry(text: &str) -> Result<String, String> {
     Ok(if name == registry_host::DOCKER_HUB { name } else { text.to_lowercase() })
 }
 
+/// Parses the name of a registry that may get the tokens of pods.
+fn own_registry(text: &str) -> Result<String, String> {
+    let name = registry(text)?;
+    match name == registry_host::DOCKER_HUB {
+        true => Err("Docker Hub would get the tokens of pods; only use names of this registry".to_owned()),
+        false => Ok(name),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
@@ -188,6 +241,13 @@ mod tests {
             [("Docker.io", "docker.io"), ("index.docker.io", "docker.io"), ("a.example:443", "a.example:443")]
         {
             assert_eq!(super::registry(text).as_deref(), Ok(name));
+        }
+    }
+
+    #[test]
+    fn tokens_are_never_sent_to_docker_hub_or_to_a_pattern() {
+        for text in ["docker.io", "Index.Docker.io", "docker.io:443", "*.example.com"] {
+            super::own_registry(text).expect_err(text);
         }
     }
 }

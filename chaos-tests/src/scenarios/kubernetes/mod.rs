@@ -4,6 +4,7 @@
 //! Each step is a function of the [`Installation`]; [`steps`] has their order.
 
 mod permissions;
+mod pod_logins;
 mod pulls;
 
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ use crate::pods::{FORMER, Pods};
 use crate::tools;
 use crate::wait::{until, until_ok};
 use crate::workload::{Pushes, until_served_by};
+pub use pod_logins::pod_logins;
 use pulls::Pulls;
 
 /// The chart to install, unless `$FLOTILLA_CHART` names another.
@@ -105,11 +107,14 @@ struct Installation {
 pub async fn kubernetes(is_short: bool, seed: u64) -> anyhow::Result<()> {
     let Some([etcd, api_server, kubectl, manager, helm]) = tools::find(PROGRAMS)? else { return Ok(()) };
     let pods = Pods::start([etcd, api_server, kubectl, manager], "flotilla").await?;
-    let chart = env::var("FLOTILLA_CHART").unwrap_or_else(|_| CHART.to_owned());
-    let mut on = Installation { pods, helm, chart, history: Arc::default() };
+    let mut on = Installation { pods, helm, chart: chart(), history: Arc::default() };
     let result = steps(&mut on, is_short, seed).await;
     let result = result.with_context(|| format!("what the machine noticed: {:?}", on.pods.complaints()));
     on.pods.judged(result)
+}
+
+fn chart() -> String {
+    env::var("FLOTILLA_CHART").unwrap_or_else(|_| CHART.to_owned())
 }
 
 async fn steps(on: &mut Installation, is_short: bool, seed: u64) -> anyhow::Result<()> {

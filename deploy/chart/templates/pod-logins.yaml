@@ -1,0 +1,35 @@
+{{- $name := printf "%s:%s" .Release.Namespace (include "flotilla.name" .) -}}
+{{- $roles := list -}}
+{{- /* Without this rule, the kubelet gets no token, and pulls without a login. Only its own log says so. */ -}}
+{{- if include "flotilla.credentialProvider" . -}}
+{{- $rule := dict "apiGroups" (list "") "resources" (list "flotilla") "verbs" (list "request-serviceaccounts-token-audience") -}}
+{{- $roles = append $roles (dict "suffix" "tokens" "group" "system:nodes" "rule" $rule) -}}
+{{- end -}}
+{{- if .Values.podsMayPull -}}
+{{- $rule := dict "apiGroups" (list "flotilla") "resources" (list "repositories") "verbs" (list "pull") -}}
+{{- $roles = append $roles (dict "suffix" "pull" "group" "system:serviceaccounts" "rule" $rule) -}}
+{{- end -}}
+{{- range $roles }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $name }}:{{ .suffix }}
+  labels:
+    {{- include "flotilla.labels" $ | nindent 4 }}
+rules:
+  {{- toYaml (list .rule) | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $name }}:{{ .suffix }}
+  labels:
+    {{- include "flotilla.labels" $ | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: {{ $name }}:{{ .suffix }}
+subjects:
+  - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: {{ quote .group }}}
+{{- end }}
