@@ -89,6 +89,28 @@ fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
     Ok(())
 }
 
+/// The kubelet starts before the pod that would install the provider again.
+#[test]
+fn the_credential_provider_stays_when_a_machine_shuts_down() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let (hosts, config) = ("etc/containerd/certs.d", "etc/kubernetes/credential-provider/config.yaml");
+    let (hosts, config) = (root.path().join(hosts).join(REGISTRY), root.path().join(config));
+    // Bound, so that nothing else listens there.
+    let closed = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())?;
+    let mirror = format!("--mirror=https://{}", closed.local_addr()?.as_socket().context("an address")?);
+    let mut command = Command::new(binary()?);
+    command.args(["node-setup", "--watch", "--registry", REGISTRY, "--credentials-for", REGISTRY, &mirror, "--root"]);
+    command.arg(root.path()).stdout(Stdio::null());
+    let mut watching = process::spawn(command)?;
+    let installed = RUNTIME.block_on(until_ok(SOON, "it is installed", async || Ok(fs::read_to_string(&config)?)))?;
+    ensure!(hosts.exists());
+    process::send(&mut watching, Signal::Terminate)?;
+    ensure!(watching.wait()?.success() && !hosts.exists());
+    ensure!(fs::read_to_string(&config)? == installed);
+    Ok(())
+}
+
 /// A program that runs `flotilla` where the names of the Services can be resolved, as in a pod.
 fn beside_services(folder: &Path) -> Result<PathBuf> {
     let (hosts, program) = (folder.join("hosts"), folder.join("flotilla"));

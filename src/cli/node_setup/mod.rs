@@ -34,6 +34,9 @@ const GONE_WITHIN: Duration = Duration::from_secs(10);
 /// How long to wait for a connection.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
+/// How long to wait for DNS.
+const RESOLVE_WITHIN: Duration = Duration::from_secs(5);
+
 /// Configure containerd on this machine to pull images from the registry.
 ///
 /// containerd then tries each node until one answers. Its files are never changed unless this command wrote them. Works
@@ -195,8 +198,21 @@ impl NodeSetup {
                 return Ok(());
             }
         }
-        self.remove(|_| true).and(self.remove_provider())
+        self.remove(|_| true)?;
+        // No node answers while a machine shuts down, either, and its kubelet must find the provider at its next start.
+        match self.mirrors.first() {
+            Some(mirror) if is_deleted(mirror).await => self.remove_provider(),
+            _ => Ok(()),
+        }
     }
+}
+
+/// Whether DNS answers that the name of a node does not exist, as after its Service was deleted.
+async fn is_deleted(mirror: &Url) -> bool {
+    // The standard library only passes on the message, which is that of glibc or musl.
+    let is_unknown = |message: String| ["not known", "does not resolve"].iter().any(|end| message.ends_with(end));
+    let found = timeout(RESOLVE_WITHIN, lookup_host(address(mirror))).await;
+    matches!(found, Ok(Err(error)) if is_unknown(error.to_string()))
 }
 
 /// The URL by which containerd reaches a node. Machines cannot resolve the names of Services, but can use their
