@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 use super::{all, names};
 use crate::checkers::{Outage, failed_pulls, lost_pushes, missed_changes, none_of, stale_reads};
@@ -80,11 +80,7 @@ impl Load {
         })
         .await?;
         cluster.settled(&all(cluster), HEALED_WITHIN).await?;
-        let mut states = Vec::new();
-        for node in cluster.nodes() {
-            states.push(stored(&cluster.client_of(node)).await?);
-        }
-        ensure!(states.iter().all(|state| *state == states[0]), "the nodes have different tags or manifests");
+        have_equal_images(cluster).await?;
         let reads = operations.iter().filter(|operation| operation.action == Action::Read).count();
         let pulls = operations.iter().filter(|op| op.action == Action::Pull && op.outcome == Outcome::Ok).count();
         let changes = self.watcher.seen().len();
@@ -97,6 +93,29 @@ impl Load {
         }
         Ok(())
     }
+}
+
+/// Compares what the nodes list at one revision. Garbage collection goes on after the clients have stopped, so the lists
+/// only count if no entry was applied while they were read.
+async fn have_equal_images(cluster: &Cluster) -> anyhow::Result<()> {
+    let revision = async || {
+        let listed = cluster.client().get("/api/v1/documents").await?.expect(&[200])?.json();
+        listed["revision"].as_u64().context("a revision")
+    };
+    let states = until_ok(HEALED_WITHIN, "the state stays the same while it is read", async || {
+        let (before, mut states) = (revision().await?, Vec::new());
+        for node in cluster.nodes() {
+            states.push((&node.name, stored(&cluster.client_of(node)).await?));
+        }
+        ensure!(revision().await? == before, "it has changed since revision {before}");
+        Ok(states)
+    })
+    .await?;
+    for ((one, its), (other, theirs)) in states.iter().zip(&states[1..]) {
+        let differing: Vec<_> = its.symmetric_difference(theirs).take(5).collect();
+        ensure!(differing.is_empty(), "{one} and {other} have different tags or manifests: {differing:#?}");
+    }
+    Ok(())
 }
 
 /// Without the tag that moves, which has a checker of its own.
