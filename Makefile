@@ -82,6 +82,7 @@ chaos: ## Run all fault tests on the release build. Takes about two hours
 	$(CHAOS) garbage
 	$(CHAOS) garbage --kills
 	$(CHAOS) admission --reviews 100000 --kills 10
+	$(CHAOS) signatures
 	$(CHAOS) kubernetes
 	$(CHAOS) pod-logins
 	$(CHAOS) drill --times 5

@@ -29,7 +29,9 @@ mod problems;
 #[cfg(any(fuzzing, test))]
 pub mod properties;
 mod remote;
+mod running;
 mod secret;
+mod signatures;
 mod timestamp;
 mod upkeep;
 mod uploads;

@@ -104,9 +104,13 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         };
         blocking(read).await??
     };
-    let kubernetes = match config.auth {
-        Auth::Off => None,
-        _ => Kubernetes::connect(config.kubeconfig.as_deref()).await?,
+    let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref()).await {
+        // No login depends on it.
+        Err(error) if config.auth == Auth::Off => {
+            tracing::warn!(error = format!("{error:#}"), "cannot connect to Kubernetes");
+            None
+        }
+        connected => connected?,
     };
     let dialer = secret.dialer()?;
     let started = Consensus::start(options(&config, node_id, clusters), &dialer).await;
@@ -262,6 +266,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     }
     node.upkeep.start(&node.tasks);
     node.uploads.start(&node.tasks);
+    node.running.start(&node.tasks);
     {
         let (consensus, config) = (consensus.clone(), config.clone());
         tokio::spawn(async move { founding::take_seat(&consensus, &config).await });

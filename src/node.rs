@@ -21,6 +21,7 @@ use crate::http::record::RequestMetrics;
 use crate::kubernetes::{Installation, Kubernetes};
 use crate::oci::Oci;
 use crate::problems::Problems;
+use crate::running::Running;
 use crate::secret::ClusterSecret;
 use crate::upkeep::Upkeep;
 use crate::uploads::Uploads;
@@ -45,6 +46,8 @@ pub(crate) struct Node {
     /// Fetches images of other registries.
     pub(crate) fetcher: Fetcher,
     pub(crate) admission: Arc<Admission>,
+    /// Knows what runs in Kubernetes.
+    pub(crate) running: Running,
     pub(crate) guard: Data<Guard>,
     pub(crate) feed: Feed,
     /// The metrics of the client port.
@@ -64,7 +67,7 @@ pub(crate) struct Certificates {
 }
 
 impl Node {
-    /// Connects the parts. `kubernetes` is the API server that issues tokens to ServiceAccounts, if there is one.
+    /// Connects the parts. `kubernetes` is the API server, if there is one.
     pub(crate) fn new(
         blobs: Blobs,
         secret: ClusterSecret,
@@ -78,21 +81,18 @@ impl Node {
         let documents = InForce::default();
         let (uploads, upkeep) =
             (Uploads::new(blobs.clone()), Upkeep::new(blobs.clone(), documents.clone(), installation.clone()));
-        let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone()));
+        let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone(), documents.clone()));
         let fetcher = Fetcher::new(oci.clone(), upkeep.clone());
-        let access =
-            Access::new(consensus.clone(), documents.clone(), secret.clone(), config.auth != Auth::Off, kubernetes);
+        let needs_login = config.auth != Auth::Off;
+        let issuer = kubernetes.clone().filter(|_| needs_login);
+        let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), needs_login, issuer);
+        let admission = Arc::new(Admission::new(oci.clone(), documents.clone(), readiness.clone(), fetcher.clone()));
         let tls = certificates.clients.clone();
         let guard =
             Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
         Self {
-            admission: Arc::new(Admission::new(
-                consensus.clone(),
-                documents.clone(),
-                config.clone(),
-                readiness.clone(),
-                fetcher.clone(),
-            )),
+            running: Running::new(oci.clone(), fetcher.clone(), admission.clone(), kubernetes),
+            admission,
             guard: Data::new(guard),
             problems: Problems::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),

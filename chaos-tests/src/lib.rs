@@ -25,6 +25,7 @@ pub mod ports;
 pub mod process;
 pub mod raw;
 pub mod scenarios;
+pub mod signing;
 pub mod tools;
 pub mod wait;
 pub mod webhooks;

@@ -101,6 +101,11 @@ enum Scenario {
         #[arg(long, default_value_t = 10)]
         kills: u64,
     },
+    /// Reviews signed images for the first time, and after a restart: at most twice as slow as without signatures.
+    Signatures {
+        #[arg(long, default_value_t = 10_000)]
+        images: usize,
+    },
     /// Installs the Helm chart in a small Kubernetes cluster: rolling updates, more pods and lost disks under load.
     Kubernetes {
         /// Only install, roll all pods and uninstall.
@@ -236,6 +241,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Admission { reviews, kills } => scenarios::admission(AdmissionSize { reviews, kills }).await,
         Scenario::Kubernetes { short } => scenarios::kubernetes(short, seed).await,
         Scenario::PodLogins => scenarios::pod_logins().await,
+        Scenario::Signatures { images } => scenarios::signatures(images).await,
         Scenario::Upgrade => scenarios::upgrade(seed).await,
         Scenario::Drill { times } => scenarios::drill(times, seed).await,
         Scenario::Damage => scenarios::damage::damage().await,

@@ -179,6 +179,19 @@ pub enum Command {
     /// Removes those of the given blobs that no manifest names and no client has used for [`crate::rules::PUSH_MS`],
     /// because a quota is reached. From level 5 on.
     ReleaseBlobs(Vec<(RepositoryName, Digest)>),
+    /// Like `ChangeRetention`, when blocks are among the documents. From level 5 on.
+    ChangeBlocks {
+        /// The documents. Each is named once.
+        changes: Vec<DocumentChange>,
+        /// Applied only if each document meets this condition.
+        condition: Option<DocumentCondition>,
+        /// The new rules for apply, if the settings are among the documents.
+        rules: Option<Box<RuleSet>>,
+        /// The new rules about space, if the document about retention is among them.
+        space: Option<Box<SpaceRules>>,
+        /// The manifests that each block stops from now on; none if it is deleted.
+        blocks: Vec<(DocumentName, Vec<Digest>)>,
+    },
 }
 
 /// When a manifest was last pulled.
@@ -270,6 +283,7 @@ impl Command {
             Self::FetchManifest(_) => "fetch-manifest",
             Self::EvictManifest { .. } => "evict-manifest",
             Self::ReleaseBlobs(_) => "release-blobs",
+            Self::ChangeBlocks { .. } => "change-blocks",
         }
     }
 
@@ -295,7 +309,7 @@ impl Command {
             | Self::RaiseLevel { .. } => level::FIRST,
             Self::ChangeRetention { .. } | Self::DeleteRepository { .. } | Self::RecordPulls(_) => 2,
             Self::FetchManifest(_) | Self::EvictManifest { .. } => 4,
-            Self::ReleaseBlobs(_) => 5,
+            Self::ReleaseBlobs(_) | Self::ChangeBlocks { .. } => 5,
         }
     }
 
@@ -311,7 +325,9 @@ impl Command {
                 put.body.inline_bytes() + annotations.sum::<usize>() + digests * DIGEST_BYTES
             }
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
-            Self::ChangeDocuments { changes, .. } | Self::ChangeRetention { changes, .. } => {
+            Self::ChangeDocuments { changes, .. }
+            | Self::ChangeRetention { changes, .. }
+            | Self::ChangeBlocks { changes, .. } => {
                 // The rules repeat what some of the texts contain.
                 2 * changes.iter().filter_map(|change| change.text.as_ref()).map(String::len).sum::<usize>()
             }
@@ -360,6 +376,7 @@ impl Command {
             | Self::DeleteRepository { .. }
             | Self::RecordPulls(_)
             | Self::ReleaseBlobs(_)
+            | Self::ChangeBlocks { .. }
             | Self::EvictManifest { .. } => None,
         }
     }
@@ -600,5 +617,11 @@ pub enum Refusal {
         used_bytes: u64,
         /// The size of what was refused, in bytes.
         needed_bytes: u64,
+    },
+    /// A blocked manifest is kept as evidence.
+    #[error("{block} keeps a manifest in the repository as evidence: lift it with `flotilla unblock` first")]
+    Blocked {
+        /// The document that blocks it.
+        block: DocumentName,
     },
 }

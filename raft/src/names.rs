@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 /// The longest repository name in bytes. The specification says that many clients limit host and name together to 255;
@@ -106,6 +107,19 @@ impl Tag {
     /// The tag as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The manifest to which this tag belongs, if it follows the convention for signatures and other companions of an
+    /// image: `sha256-<hex>`, perhaps with a suffix such as `.sig`.
+    pub fn companion_of(&self) -> Option<Digest> {
+        let (algorithm, rest) = self.0.split_once('-')?;
+        let encoded = rest.split_once('.').map_or(rest, |(encoded, _)| encoded);
+        format!("{algorithm}:{encoded}").parse().ok()
+    }
+
+    /// The tag of a manifest's companion with this suffix; `None` if the digest is too long for a tag.
+    pub fn companion(subject: &Digest, suffix: &str) -> Option<Self> {
+        format!("{}{suffix}", subject.to_string().replace(':', "-")).parse().ok()
     }
 }
 

@@ -200,6 +200,16 @@ fn commands() -> Vec<(&'static str, Command)> {
                 time_ms: 5,
             }]),
         ),
+        (
+            "change-blocks",
+            Command::ChangeBlocks {
+                changes: vec![DocumentChange { name: "block/a".parse().expect("a name"), text: Some("text".into()) }],
+                condition: None,
+                rules: None,
+                space: Some(Box::new(space())),
+                blocks: vec![("block/a".parse().expect("a name"), vec![digest("m")])],
+            },
+        ),
         ("release-blobs", Command::ReleaseBlobs(vec![("library/redis".parse().expect("a name"), digest("b"))])),
         (
             "evict-manifest",

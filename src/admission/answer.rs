@@ -168,7 +168,7 @@ fn with_effect(decision: &Decision, effect: Effect) -> impl Iterator<Item = &Fin
 fn objection(finding: &Finding) -> String {
     let rule = finding.rule.as_ref().map_or_else(String::new, |rule| format!(", rule {rule}"));
     let image = cut(&finding.image.text, IMAGE_CHARS);
-    format!("image {image:?}: policy {}{rule}: {}", finding.policy, finding.reason)
+    format!("image {image:?}: {}{rule}: {}", finding.source(), finding.reason)
 }
 
 /// Joins items into a text of about this many bytes at most.

@@ -9,11 +9,13 @@ use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde_json::{Value, json};
 
-use super::decide::Facts;
+use super::decide::{Facts, Known};
 use super::hooks::{Grounds, Reply, Webhook, answer};
+use crate::documents::demand::{APPROVAL, Demand, statement_type};
 use crate::documents::images::ImageRules;
 use crate::documents::parse_all;
 use crate::documents::policy::Policy;
+use crate::signatures::{Proof, Statement};
 use crate::values::{duration, syntax, text};
 
 /// The files of a test case.
@@ -99,11 +101,13 @@ struct Written {
     tags: BTreeMap<(RepositoryName, Tag), Digest>,
     manifests: BTreeMap<(RepositoryName, Digest), u64>,
     pairs: BTreeSet<(RepositoryName, Tag, Digest)>,
+    statements: Vec<Statement>,
 }
 
 impl Written {
     /// Reads lines of the form `revision N` · `now TIME` · `settings JSON` · `manifest REPOSITORY DIGEST [AGE]` · `tag
-    /// REPOSITORY TAG DIGEST` · `was REPOSITORY TAG DIGEST`. `#` begins a comment.
+    /// REPOSITORY TAG DIGEST` · `was REPOSITORY TAG DIGEST` · `signed DIGEST SIGNER` · `attested DIGEST SIGNER TYPE
+    /// [AGE]`. `#` begins a comment.
     fn parse(text: &str) -> anyhow::Result<Self> {
         let mut written = Self {
             revision: 1,
@@ -112,6 +116,7 @@ impl Written {
             tags: BTreeMap::new(),
             manifests: BTreeMap::new(),
             pairs: BTreeSet::new(),
+            statements: Vec::new(),
         };
         for (number, line) in text.lines().enumerate() {
             let line = line.trim();
@@ -133,14 +138,15 @@ impl Written {
             }
             ("settings", [_, ..]) => self.rules = ImageRules::parse(rest).map_err(anyhow::Error::msg)?,
             ("manifest", [repository, digest, age @ ..]) => {
-                ensure!(age.len() <= 1, "only an age may follow the digest");
-                let age = age
-                    .first()
-                    .map_or(Ok(Default::default()), |age| duration::parse(age))
-                    .map_err(anyhow::Error::msg)?;
-                let came_ms = self.now_ms.saturating_sub(u64::try_from(age.as_millis())?);
-                self.manifests.insert((repository.parse()?, digest.parse()?), came_ms);
+                self.manifests.insert((repository.parse()?, digest.parse()?), self.before(age)?);
             }
+            ("signed", [digest, signer]) => self.read(&format!("attested {digest} {signer} {APPROVAL}"))?,
+            ("attested", [digest, signer, kind, age @ ..]) => self.statements.push(Statement {
+                signers: vec![(*signer).to_owned()],
+                subjects: vec![digest.parse()?],
+                kind: statement_type(kind).map_err(anyhow::Error::msg)?,
+                time_ms: Some(self.before(age)?),
+            }),
             ("tag", [repository, tag, digest]) => {
                 let (repository, tag, digest) =
                     (repository.parse::<RepositoryName>()?, tag.parse::<Tag>()?, digest.parse()?);
@@ -153,6 +159,13 @@ impl Written {
             _ => bail!("{line:?} has an unknown format"),
         }
         Ok(())
+    }
+
+    /// The time for the age at the end of a line, if there is one, in milliseconds since the Unix epoch.
+    fn before(&self, age: &[&str]) -> anyhow::Result<u64> {
+        ensure!(age.len() <= 1, "nothing may follow the age");
+        let age = age.first().map_or(Ok(Default::default()), |age| duration::parse(age)).map_err(anyhow::Error::msg)?;
+        Ok(self.now_ms.saturating_sub(u64::try_from(age.as_millis())?))
     }
 }
 
@@ -175,6 +188,12 @@ impl Facts for Written {
 
     fn tag_was(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.pairs.contains(&(repository.clone(), tag.clone(), *digest)))
+    }
+
+    fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {
+        let counts =
+            |statement: &Statement| image.digest.is_some_and(|digest| statement.check(&digest, demand, now_ms).is_ok());
+        Ok(if self.statements.iter().any(counts) { Proof::Found } else { Proof::Missing })
     }
 }
 

@@ -1,17 +1,21 @@
-//! Decides about the images of one review. This only reads the state and uses no clock, so every node makes the same
+//! Decides about the images of one review. This only reads [`Facts`] and uses no clock, so every node makes the same
 //! decision for the same state, policies and review.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::documents::block::Block;
+use crate::documents::demand::{APPROVAL, Demand};
 use crate::documents::image_reference::{ImageReference, InvalidReference};
 use crate::documents::images::ImageRules;
 use crate::documents::policy::{CompiledRule, CompiledVerb, Mode, Otherwise, Pattern, Pin, Policy, Templates};
+use crate::signatures::Proof;
 
 /// The data that a decision may use, at one revision.
 pub(crate) trait Facts {
@@ -24,6 +28,14 @@ pub(crate) trait Facts {
     fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, StorageError>;
     /// Whether a tag points at a manifest, or did so before.
     fn tag_was(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, StorageError>;
+    /// The block that stops an image, or one of its platforms.
+    fn block(&self, _: &Known) -> Result<Option<Arc<Block>>, StorageError> {
+        Ok(None)
+    }
+    /// Whether an image has a signed statement.
+    fn proof(&self, _: &Known, _: &Demand, _now_ms: u64) -> Result<Proof, StorageError> {
+        Ok(Proof::Missing)
+    }
 }
 
 /// The images to check, with their context.
@@ -79,15 +91,24 @@ pub(crate) struct Judged {
     pub(crate) digest: Option<Digest>,
 }
 
-/// An objection of a policy to an image.
+/// An objection of a policy or a block to an image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Finding {
     pub(crate) effect: Effect,
     pub(crate) image: Image,
+    /// The name of the policy or the block.
     pub(crate) policy: String,
     /// The rule that objects; `None` if no rule approves the image.
     pub(crate) rule: Option<String>,
     pub(crate) reason: Reason,
+}
+
+impl Finding {
+    /// The document that objects, such as `policy production`.
+    pub(crate) fn source(&self) -> String {
+        let kind = if matches!(self.reason, Reason::Blocked(_)) { "block" } else { "policy" };
+        format!("{kind} {}", self.policy)
+    }
 }
 
 /// The effect of an objection.
@@ -107,6 +128,12 @@ pub(crate) enum Reason {
     NotApproved,
     /// The image does not meet a requirement.
     Unmet(Requirement),
+    /// The image is blocked, for this reason.
+    Blocked(String),
+    /// The image lacks this signed statement.
+    Unsigned(Demand),
+    /// It is not known whether the image has a signed statement, for this reason.
+    Undecided(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,6 +155,10 @@ impl Reason {
             Self::Unmet(Requirement::Digest) => "not named by its digest",
             Self::Unmet(Requirement::ImmutableTag) => "its tag can be moved",
             Self::Unmet(Requirement::MaxAge) => "too old, or not here",
+            Self::Blocked(_) => "blocked",
+            Self::Unsigned(demand) if demand.kind == APPROVAL => "not signed",
+            Self::Unsigned(_) => "not attested",
+            Self::Undecided(_) => "signatures unavailable",
         }
     }
 }
@@ -149,12 +180,17 @@ impl fmt::Display for Reason {
             Self::Unmet(Requirement::MaxAge) => {
                 out.write_str("it is too old, or not in this registry; build and push it again")
             }
+            Self::Blocked(reason) => write!(out, "it is blocked ({reason}); use another image"),
+            Self::Unsigned(demand) => {
+                write!(out, "it has no {demand}; `flotilla policy explain` lists those that it has")
+            }
+            Self::Undecided(reason) => write!(out, "its signatures cannot be checked now: {reason}; try again"),
         }
     }
 }
 
 /// A reference, with what the registry knows about the image.
-pub(super) struct Known {
+pub(crate) struct Known {
     pub(super) reference: ImageReference,
     /// Registry and repository, as written in the reference.
     name: String,
@@ -172,9 +208,20 @@ pub(super) struct Known {
     is_pinned: bool,
     /// When it was pushed to this registry, in milliseconds since the Unix epoch.
     time_ms: Option<u64>,
+    /// Whether it has the statements that the policies demand of it.
+    proofs: BTreeMap<Demand, Proof>,
 }
 
 impl Known {
+    /// The statements that policies demand of it.
+    pub(super) fn demands<'a>(&self, policies: impl IntoIterator<Item = &'a Policy>) -> BTreeSet<&'a Demand> {
+        let rules = policies.into_iter().flat_map(|policy| &policy.rules);
+        rules
+            .filter(|rule| !rule.demands().is_empty() && objectionable(rule, self))
+            .flat_map(CompiledRule::demands)
+            .collect()
+    }
+
     fn names(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.name).chain(&self.other_names).map(String::as_str)
     }
@@ -183,6 +230,29 @@ impl Known {
 /// Checks the images as they are written. Those of a template are checked as they will be in its pods.
 pub(crate) fn decide(facts: &dyn Facts, policies: &[Policy], subject: &Subject) -> Result<Decision, StorageError> {
     judge(facts, policies, subject, subject.is_template && is_pinned(policies, subject, Pin::Pods))
+}
+
+/// Checks an image in a new pod, as both webhooks do it one after the other. Also returns its text after the first.
+pub(crate) fn decide_pod(
+    facts: &dyn Facts,
+    policies: &[Policy],
+    namespace: &str,
+    text: &str,
+    now_ms: u64,
+) -> Result<(Decision, String), StorageError> {
+    let image = Image {
+        field: "spec.containers[0].image".into(),
+        pointer: "/spec/containers/0/image".into(),
+        container: String::new(),
+        text: text.to_owned(),
+    };
+    let mut subject = Subject { namespace: namespace.to_owned(), is_template: false, now_ms, images: vec![image] };
+    let (mut pins, as_written) = pin(facts, policies, &subject)?;
+    let text = pins.pop().map_or_else(|| text.to_owned(), |(_, pinned)| pinned);
+    subject.images.iter_mut().for_each(|image| image.text.clone_from(&text));
+    let mut decision = decide(facts, policies, &subject)?;
+    decision.findings.extend(as_written.findings);
+    Ok((decision, text))
 }
 
 /// Whether a policy pins the images in pods or in templates, as given by `wanted`.
@@ -244,7 +314,20 @@ fn judge(
         policies: selected.iter().map(|policy| format!("{}@{}", policy.name, policy.revision)).collect(),
     };
     for image in &subject.images {
-        let known = known(facts, &image.text, to_be_pinned)?;
+        let mut known = known(facts, &image.text, to_be_pinned)?;
+        if let Ok(known) = &mut known {
+            decision.findings.extend(facts.block(known)?.map(|block| Finding {
+                effect: Effect::Deny,
+                image: image.clone(),
+                policy: block.name.clone(),
+                rule: None,
+                reason: Reason::Blocked(block.reason.clone()),
+            }));
+            for demand in known.demands(selected.iter().copied()) {
+                let proof = facts.proof(known, demand, subject.now_ms)?;
+                known.proofs.insert(demand.clone(), proof);
+            }
+        }
         let digest = known.as_ref().ok().and_then(|known| known.digest);
         decision.images.push(Judged { image: image.clone(), digest });
         decision.findings.extend(findings(facts, &selected, subject, image, &known));
@@ -288,7 +371,18 @@ pub(super) fn known(
         Some(repository) => facts.rules().names_of(repository).filter(|other| *other != name).collect(),
         None => Vec::new(),
     };
-    Ok(Ok(Known { reference, name, other_names, repository, digest, tag, proven_tag, is_pinned, time_ms }))
+    Ok(Ok(Known {
+        reference,
+        name,
+        other_names,
+        repository,
+        digest,
+        tag,
+        proven_tag,
+        is_pinned,
+        time_ms,
+        proofs: BTreeMap::new(),
+    }))
 }
 
 /// Enforced policies are evaluated together. Each of the others is evaluated as if it were enforced in addition to
@@ -372,7 +466,9 @@ fn objections<'a>(
         match &rule.verb {
             CompiledVerb::Deny if objectionable(rule, known) => object(Reason::Denied),
             CompiledVerb::Approve => is_approved |= approved(rule, known),
-            CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms } if objectionable(rule, known) => {
+            CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms, demands }
+                if objectionable(rule, known) =>
+            {
                 let is_immutable = || {
                     let tag = known.repository.as_ref().zip(known.tag.as_ref());
                     tag.is_some_and(|(repository, tag)| facts.rules().is_immutable(repository, tag))
@@ -387,6 +483,13 @@ fn objections<'a>(
                 ] {
                     if is_unmet {
                         object(Reason::Unmet(requirement));
+                    }
+                }
+                for demand in demands {
+                    match known.proofs.get(demand) {
+                        Some(Proof::Found) => {}
+                        Some(Proof::Undecided(reason)) => object(Reason::Undecided(reason.clone())),
+                        Some(Proof::Missing) | None => object(Reason::Unsigned(demand.clone())),
                     }
                 }
             }
@@ -431,188 +534,4 @@ fn matches(pattern: &Pattern, tag: Option<&Tag>, digest: Option<&Digest>) -> boo
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// A registry with two images, and a tag that moved from one to the other.
-    struct Two(ImageRules);
-
-    fn digest(letter: char) -> Digest {
-        format!("sha256:{}", letter.to_string().repeat(64)).parse().unwrap()
-    }
-
-    impl Facts for Two {
-        fn revision(&self) -> u64 {
-            7
-        }
-
-        fn rules(&self) -> &ImageRules {
-            &self.0
-        }
-
-        fn tag(&self, _: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, StorageError> {
-            Ok(match tag.as_str() {
-                "v1" => Some(digest('a')),
-                "live" => Some(digest('b')),
-                _ => None,
-            })
-        }
-
-        fn manifest(&self, _: &RepositoryName, asked: &Digest) -> Result<Option<u64>, StorageError> {
-            Ok(match () {
-                () if *asked == digest('a') => Some(0),
-                () if *asked == digest('b') => Some(50_000),
-                () => None,
-            })
-        }
-
-        fn tag_was(&self, _: &RepositoryName, tag: &Tag, asked: &Digest) -> Result<bool, StorageError> {
-            Ok(tag.as_str() == "live" && *asked == digest('a') || self.tag(&"r".parse().unwrap(), tag)? == Some(*asked))
-        }
-    }
-
-    fn facts() -> Two {
-        let settings =
-            r#"{"registry_names":["reg.example"],"immutable_tags":[{"name":"v","repositories":"**","tags":"v*"}]}"#;
-        Two(ImageRules::parse(settings).unwrap())
-    }
-
-    fn subject(images: Vec<String>, is_template: bool) -> Subject {
-        let images = images.into_iter().enumerate();
-        let image = |(number, text): (usize, String)| Image {
-            field: format!("spec.containers[{number}].image"),
-            pointer: format!("/spec/containers/{number}/image"),
-            container: "c".into(),
-            text,
-        };
-        Subject { namespace: "prod".into(), is_template, now_ms: 100_000, images: images.map(image).collect() }
-    }
-
-    #[test]
-    fn a_template_whose_pods_get_digests_may_name_tags() {
-        let denied = |pin: &str, image: &str, is_template| {
-            let text = format!(
-                "kind: policy\nname: p\nmode: enforce\ndefault: approve\npin: {pin}\ntemplates: enforce\nrules:\n- images: ['**']\n  verb: {{require: {{digest: true}}}}\n"
-            );
-            let policies = [Policy::parse(&text, 1).unwrap()];
-            let found = decide(&facts(), &policies, &subject(vec![image.into()], is_template)).unwrap().findings;
-            found.iter().any(|finding| finding.effect == Effect::Deny)
-        };
-        assert!(!denied("pods", "reg.example/app:v1", true));
-        assert!(denied("off", "reg.example/app:v1", true));
-        assert!(denied("pods", "reg.example/app:gone", true), "there is no digest for it");
-        assert!(denied("pods", "reg.example/app:v1", false), "the webhook that pins has not seen it");
-    }
-
-    fn images() -> impl Strategy<Value = Vec<String>> {
-        let (a, b) = (digest('a'), digest('b'));
-        let texts = [
-            "reg.example/app:v1".to_owned(),
-            "reg.example/app:live".to_owned(),
-            "reg.example/app:gone".to_owned(),
-            format!("reg.example/app:live@{a}"),
-            format!("reg.example/app:live@{b}"),
-            format!("reg.example/app@{a}"),
-            "nginx".to_owned(),
-            "quay.io/x/y:1".to_owned(),
-            "auto".to_owned(),
-        ];
-        prop::collection::vec(prop::sample::select(texts.to_vec()), 1..4)
-    }
-
-    /// A rule in YAML with one of these verbs.
-    fn rule(verbs: &'static [&'static str]) -> impl Strategy<Value = String> {
-        let images = ["**", "reg.example/**", "**:live", "**:v*", "docker.io/**", "**@sha256:a*", "quay.io/x/y:1"];
-        (prop::sample::select(images.to_vec()), prop::sample::select(verbs))
-            .prop_map(|(images, verb)| format!("- images: ['{images}']\n  verb: {verb}\n"))
-    }
-
-    const DENY: &[&str] = &["deny"];
-    const APPROVE: &[&str] = &["approve"];
-    const REQUIRE: &[&str] = &[
-        "{require: {exists: true}}",
-        "{require: {digest: true}}",
-        "{require: {immutable_tag: true}}",
-        "{require: {max_age: 60s}}",
-    ];
-    const ALL: &[&str] =
-        &["deny", "approve", "{require: {exists: true}}", "{require: {digest: true}}", "{require: {max_age: 60s}}"];
-
-    /// The fields of a policy, and its rules.
-    fn written() -> impl Strategy<Value = (String, Vec<String>)> {
-        let head = (
-            prop::sample::select(&["enforce", "enforce", "warn", "audit"]),
-            prop::sample::select(&["deny", "approve"]),
-            prop::sample::select(&["warn", "enforce", "off"]),
-        );
-        let head = head.prop_map(|(mode, default, templates)| {
-            format!("mode: {mode}\ndefault: {default}\ntemplates: {templates}\n")
-        });
-        (head, prop::collection::vec(rule(ALL), 0..4))
-    }
-
-    fn policies(written: &[(String, Vec<String>)]) -> Vec<Policy> {
-        let policy = |(number, (head, rules)): (usize, &(String, Vec<String>))| {
-            let rules = if rules.is_empty() { String::new() } else { format!("rules:\n{}", rules.concat()) };
-            Policy::parse(&format!("kind: policy\nname: p{number}\n{head}{rules}"), 3).unwrap()
-        };
-        written.iter().enumerate().map(policy).collect()
-    }
-
-    /// The result of a decision, without the names of rules, which depend on their order.
-    fn verdict(policies: &[Policy], subject: &Subject) -> (bool, BTreeSet<(Effect, Image, Reason)>) {
-        let decision = decide(&facts(), policies, subject).unwrap();
-        let findings = decision.findings.iter();
-        let findings = findings.map(|finding| (finding.effect, finding.image.clone(), finding.reason.clone()));
-        (decision.is_allowed(), findings.collect())
-    }
-
-    proptest! {
-        #[test]
-        fn order_and_duplicates_never_count(
-            written in prop::collection::vec(written(), 0..4), images in images(), template in any::<bool>(), turn in 0..4usize,
-        ) {
-            let subject = subject(images, template);
-            let expected = verdict(&policies(&written), &subject);
-            let mut turned = written.clone();
-            if !turned.is_empty() {
-                let by = turn % turned.len();
-                turned.rotate_left(by);
-            }
-            for (_, rules) in &mut turned {
-                rules.reverse();
-                rules.extend(rules.first().cloned());
-            }
-            turned.extend(turned.first().cloned());
-            prop_assert_eq!(verdict(&policies(&turned), &subject), expected);
-        }
-
-        #[test]
-        fn one_more_denial_or_requirement_never_approves_more(
-            written in prop::collection::vec(written(), 1..4), images in images(), template in any::<bool>(),
-            more in prop_oneof![rule(DENY), rule(REQUIRE)], at in 0..3usize,
-        ) {
-            let subject = subject(images, template);
-            let before = verdict(&policies(&written), &subject).0;
-            let mut stricter = written;
-            let at = at % stricter.len();
-            stricter[at].1.push(more);
-            prop_assert!(before || !verdict(&policies(&stricter), &subject).0);
-        }
-
-        #[test]
-        fn one_more_approval_never_denies_more(
-            written in prop::collection::vec(written(), 1..4), images in images(), template in any::<bool>(),
-            more in rule(APPROVE), at in 0..3usize,
-        ) {
-            let subject = subject(images, template);
-            let before = verdict(&policies(&written), &subject).0;
-            let mut milder = written;
-            let at = at % milder.len();
-            milder[at].1.push(more);
-            prop_assert!(!before || verdict(&policies(&milder), &subject).0);
-        }
-    }
-}
+mod tests;

@@ -1,5 +1,6 @@
 //! Explains why an image may run or not, with every policy and rule.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +10,15 @@ use utoipa::ToSchema;
 
 use super::Admission;
 pub(crate) use super::decide::Effect;
-use super::decide::{Image, Subject, applies, decide, known, pin};
-use super::fetch::fetch;
+use super::decide::{Known, Reason, applies, decide_pod, known};
 use super::hooks::Grounds;
+use super::lookups::Lookups;
+use super::state::AsOf;
+use crate::documents::demand::{APPROVAL, Demand};
 use crate::documents::policy::{CompiledVerb, Mode, Policy};
 use crate::http::error::{HttpError, blocking_http};
+use crate::signatures::search::{Attached, Unusable};
+use crate::timestamp::rfc3339;
 
 /// How long a request waits for a quorum. The webhooks wait as long if the API server has a timeout of five seconds.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -41,6 +46,31 @@ pub(crate) struct Explanation {
     pub(crate) runs_as: Option<String>,
     /// The policies for the namespace.
     pub(crate) policies: Vec<PolicyExplanation>,
+    /// The block that stops the image, with its reason; null if there is none.
+    #[serde(default)]
+    pub(crate) blocked: Option<String>,
+    /// The signed statements that policies demand of the image. If they demand none, a signature by any signer.
+    #[serde(default)]
+    pub(crate) demands: Vec<DemandExplanation>,
+}
+
+/// A signed statement that is demanded, and all signatures that were examined for it.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct DemandExplanation {
+    /// Such as `signature by release`.
+    pub(crate) demand: String,
+    pub(crate) signatures: Vec<SignatureExplanation>,
+}
+
+/// Whether a signature or an attestation counts.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SignatureExplanation {
+    /// The manifest that contains it, as `REPOSITORY@DIGEST`.
+    pub(crate) manifest: String,
+    /// What it is, who made it and when, as far as that is known.
+    pub(crate) summary: String,
+    /// Why it does not count; null if it does.
+    pub(crate) objection: Option<String>,
 }
 
 /// The result of one policy.
@@ -84,32 +114,26 @@ pub(crate) async fn explained(
     image: String,
 ) -> Result<Explanation, HttpError> {
     let asked = image.clone();
-    fetch(admission, |_| vec![asked], 2 * PATIENCE).await;
+    let mut lookups = Lookups::within(admission, 3 * PATIENCE);
+    lookups.fetch_images(admission, |_| vec![asked], 2 * PATIENCE).await;
     let is_stale = admission.catch_up(PATIENCE).await;
     let admission = admission.clone();
-    blocking_http(move || admission.explained(is_stale, &namespace, &image)).await
+    let explain =
+        move || admission.on_grounds(is_stale, &lookups, |grounds, state| explain(grounds, state, &namespace, &image));
+    Ok(blocking_http(explain).await?.0)
 }
 
 /// Explains the decision on an image in a pod. Its tag is replaced with a digest first, as the webhooks would do it.
 ///
 /// # Errors
 /// The state cannot be read.
-pub(super) fn explain(grounds: &Grounds<'_>, namespace: &str, text: &str) -> Result<Explanation, StorageError> {
+fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, namespace: &str, text: &str) -> Result<Explanation, StorageError> {
     let Grounds { facts, policies, now_ms, .. } = *grounds;
-    let image = Image {
-        field: "spec.containers[0].image".into(),
-        pointer: "/spec/containers/0/image".into(),
-        container: String::new(),
-        text: text.to_owned(),
-    };
-    let mut subject = Subject { namespace: namespace.to_owned(), is_template: false, now_ms, images: vec![image] };
-    let (pins, mut findings) = pin(facts, policies, &subject)?;
-    for (image, pinned) in subject.images.iter_mut().zip(&pins) {
-        image.text = pinned.1.clone();
-    }
-    let decision = decide(facts, policies, &subject)?;
-    findings.findings.extend(decision.findings.iter().cloned());
+    let (decision, runs_as) = decide_pod(facts, policies, namespace, text, now_ms)?;
+    let (blocks, findings): (Vec<_>, Vec<_>) =
+        decision.findings.iter().partition(|finding| matches!(finding.reason, Reason::Blocked(_)));
     let known = known(facts, text, false)?;
+    let selected = || policies.iter().filter(|policy| policy.selects(namespace));
     let explain_policy = |policy: &Policy| PolicyExplanation {
         name: policy.name.to_string(),
         revision: policy.revision,
@@ -123,13 +147,13 @@ pub(super) fn explain(grounds: &Grounds<'_>, namespace: &str, text: &str) -> Res
             let matches = known.as_ref().is_ok_and(|known| applies(rule, known));
             RuleExplanation { name: rule.name.to_string(), verb: verb.to_owned(), matches }
         })),
-        findings: Vec::from_iter(
-            findings.findings.iter().filter(|finding| finding.policy == policy.name.as_str()).map(|finding| {
+        findings: Vec::from_iter(findings.iter().filter(|finding| finding.policy == policy.name.as_str()).map(
+            |finding| {
                 let rule = finding.rule.as_ref().map(ToString::to_string);
                 let summary = finding.reason.in_short().to_owned();
                 FindingExplanation { rule, effect: finding.effect, summary, reason: finding.reason.to_string() }
-            }),
-        ),
+            },
+        )),
     };
     Ok(Explanation {
         allowed: decision.is_allowed() && grounds.refusal.is_none(),
@@ -140,7 +164,50 @@ pub(super) fn explain(grounds: &Grounds<'_>, namespace: &str, text: &str) -> Res
         invalid: known.as_ref().err().map(ToString::to_string),
         repository: known.as_ref().ok().and_then(|known| Some(known.repository.as_ref()?.to_string())),
         digest: known.as_ref().ok().and_then(|known| Some(known.digest?.to_string())),
-        runs_as: subject.images.first().map(|image| image.text.clone()),
-        policies: policies.iter().filter(|policy| policy.selects(namespace)).map(explain_policy).collect(),
+        runs_as: Some(runs_as),
+        policies: selected().map(explain_policy).collect(),
+        blocked: blocks.first().map(|finding| format!("{}: {}", finding.source(), finding.reason)),
+        demands: known
+            .as_ref()
+            .map_or(Ok(Vec::new()), |known| demands(state, known, known.demands(selected()), now_ms))?,
     })
+}
+
+fn demands(
+    state: &AsOf<'_>,
+    image: &Known,
+    demands: BTreeSet<&Demand>,
+    now_ms: u64,
+) -> Result<Vec<DemandExplanation>, StorageError> {
+    let signers = state.documents.signers.all.iter().map(|signer| signer.name.clone()).collect();
+    let any = Demand { signers, kind: APPROVAL.to_owned(), max_age: None };
+    let unasked = (demands.is_empty() && !any.signers.is_empty()).then_some(&any);
+    let explain = |demand: &Demand| {
+        let mut signatures = Vec::new();
+        state.any_signature(image, demand, |repository, subject, Attached { manifest, statement }| {
+            let (summary, objection) = match statement {
+                Ok(statement) => {
+                    let what = if statement.kind == APPROVAL {
+                        "signature".to_owned()
+                    } else {
+                        format!("attestation {:?}", statement.kind)
+                    };
+                    let of = if image.digest == Some(*subject) { "" } else { " of its index" };
+                    let by = if statement.signers.is_empty() {
+                        "an unknown key".to_owned()
+                    } else {
+                        statement.signers.join(" and ")
+                    };
+                    let when =
+                        statement.time_ms.map_or_else(String::new, |time_ms| format!(", made at {}", rfc3339(time_ms)));
+                    (format!("{what}{of} by {by}{when}"), statement.check(subject, demand, now_ms).err())
+                }
+                Err(Unusable::Invalid(reason) | Unusable::Unread(reason)) => ("not verified".to_owned(), Some(reason)),
+            };
+            signatures.push(SignatureExplanation { manifest: format!("{repository}@{manifest}"), summary, objection });
+            false
+        })?;
+        Ok(DemandExplanation { demand: demand.to_string(), signatures })
+    };
+    demands.into_iter().chain(unasked).map(explain).collect()
 }

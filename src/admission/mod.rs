@@ -1,20 +1,23 @@
 //! Admission control for Kubernetes: decides which images may run, when the API server asks.
 //!
-//! [`hooks`] handles a call: it reads the [`review`], [`decide`]s by the policies in force and the [`state`], and
+//! [`hooks`] handles a call: it reads the [`review`], [`decide`]s by the [`documents`] in force and the [`state`], and
 //! writes the [`answer`]. [`cases`] does the same with files instead of a cluster.
 
 mod answer;
 pub(crate) mod cases;
 pub(crate) mod configuration;
 mod decide;
+mod documents;
 pub(crate) mod explain;
-mod fetch;
 mod hooks;
+mod lookups;
 pub(crate) mod metrics;
+pub(crate) mod preview;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;
 mod review;
 pub(crate) mod serve;
+mod standing;
 mod state;
 
 use std::net::IpAddr;
@@ -28,6 +31,7 @@ use crate::config::Config;
 use crate::documents::in_force::InForce;
 use crate::http::memory::Budget;
 use crate::http::readiness::Readiness;
+use crate::oci::Oci;
 use crate::upstream::Fetcher;
 
 /// The maximum size of all request bodies in memory together, in bytes.
@@ -37,9 +41,10 @@ const BODIES_MAX: usize = 64 << 20;
 pub(crate) struct Admission {
     consensus: Consensus,
     config: Arc<Config>,
+    oci: Arc<Oci>,
     bodies: Budget,
     readiness: Readiness,
-    documents: state::Documents,
+    documents: documents::Documents,
     fetcher: Fetcher,
     /// When read barriers started to fail, and when the last one failed; `None` once one succeeds. A majority may still
     /// answer pings during this time.
@@ -63,17 +68,13 @@ fn own_names(config: &Config) -> Vec<String> {
 }
 
 impl Admission {
-    pub(crate) fn new(
-        consensus: Consensus,
-        in_force: InForce,
-        config: Arc<Config>,
-        readiness: Readiness,
-        fetcher: Fetcher,
-    ) -> Self {
-        let documents = state::Documents::new(in_force, config.admission.policies.is_some(), own_names(&config));
+    pub(crate) fn new(oci: Arc<Oci>, in_force: InForce, readiness: Readiness, fetcher: Fetcher) -> Self {
+        let (consensus, config) = (oci.consensus.clone(), oci.config.clone());
+        let documents = documents::Documents::new(in_force, config.admission.policies.is_some(), own_names(&config));
         Self {
             consensus,
             config,
+            oci,
             bodies: Budget::new(BODIES_MAX),
             readiness,
             documents,

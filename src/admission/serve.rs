@@ -1,4 +1,4 @@
-//! The port of the webhooks: handles requests, time limits and stale data.
+//! The port of the webhooks: handles requests and time limits.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,19 +7,15 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::RETRY_AFTER;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, web};
 use bytes::Bytes;
-use flotilla_storage::StorageError;
 use tokio::time::timeout;
 
 use super::Admission;
-use super::explain::{Explanation, explain};
-use super::fetch::fetch;
-use super::hooks::{Grounds, Reply, Webhook, WebhookAnswer, answer, undecided};
+use super::hooks::{Reply, Webhook, WebhookAnswer, answer, undecided};
+use super::lookups::Lookups;
 use super::metrics::{DENIED, Denial, FAILED};
 use super::review::{Head, Review};
-use super::state::{AsOf, Compiled, NoDocuments};
-use crate::config::WithoutQuorum;
+use super::standing::UNREADABLE;
 use crate::documents::images::ImageRules;
-use crate::documents::policy::Policy;
 use crate::http::body::read_body;
 use crate::http::memory::Share;
 use crate::http::request::query;
@@ -41,20 +37,12 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// How long the readiness probe waits for a quorum. Kubernetes gives a probe one second.
 const PROBE_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Read barriers that fail within this time of each other count as one period of stale data. Probes cause one every ten
-/// seconds.
-const ASKED_WITHIN: Duration = Duration::from_secs(60);
-
 /// The maximum timeout that a client can request (Kubernetes allows 30 s).
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// A stopping node closes this port after so long without a review, and at the latest after the second time.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 const DRAINED_WITHIN: Duration = Duration::from_secs(5);
-
-/// Why a node cannot decide anything.
-const BEHIND: &str = "this node has not caught up with the cluster since it was started";
-const UNREADABLE: &str = "this node cannot read its state";
 
 /// The validating webhook.
 pub(crate) async fn validate(admission: Arc<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
@@ -135,17 +123,16 @@ async fn decide(
         let images = Review::parse(&review, rules).map(|review| review.images).unwrap_or_default();
         images.into_iter().map(|image| image.text).collect()
     };
-    fetch(admission, images, 2 * patience).await;
+    let mut lookups = Lookups::within(admission, 3 * patience);
+    lookups.fetch_images(admission, images, 2 * patience).await;
     let is_stale = admission.catch_up(patience).await;
-    let (now_ms, admission) = (admission.consensus.now_ms(), admission.clone());
+    let admission = admission.clone();
     let review = body.clone();
     let decided = web::block(move || {
         // This continues after a timeout, and the body uses memory until it ends.
         let _memory = memory;
-        let Standing { facts, policies, refusal, is_unavailable } = admission.standing(is_stale);
-        let grounds = Grounds { facts: &facts, policies: &policies, now_ms, is_stale, refusal };
-        match answer(webhook, &grounds, &review) {
-            Ok(reply) => (reply, grounds.refusal.filter(|_| is_unavailable)),
+        match admission.on_grounds(is_stale, &lookups, |grounds, _| answer(webhook, grounds, &review)) {
+            Ok(answered) => answered,
             Err(error) => {
                 tracing::error!(%error, "cannot decide a review");
                 (without_decision(webhook, &review, UNREADABLE), Some(UNREADABLE.to_owned()))
@@ -215,40 +202,7 @@ fn log(answer: &WebhookAnswer, took: Duration) {
     );
 }
 
-/// The data that a response is based on.
-struct Standing {
-    facts: AsOf,
-    policies: Arc<Vec<Policy>>,
-    /// Why no decision is possible, if that is the case.
-    refusal: Option<String>,
-    /// Whether the cause is this node, and not an option or a document.
-    is_unavailable: bool,
-}
-
 impl Admission {
-    /// Reads the current data for decisions. `is_stale` says that there is no quorum to confirm it. Blocks.
-    fn standing(&self, is_stale: bool) -> Standing {
-        let (registry, revision) = (self.consensus.registry().clone(), self.consensus.applied_index());
-        let (documents, unreadable) = match self.documents.at(&registry, revision) {
-            Ok(documents) => (documents, None),
-            Err(error) => (Compiled::default(), Some(error)),
-        };
-        let Compiled { policies, rules, .. } = documents;
-        let (refusal, is_unavailable) = match (self.too_stale(is_stale), unreadable) {
-            (Some(reason), _) => (Some(reason), false),
-            _ if !self.readiness.has_caught_up() => (Some(BEHIND.to_owned()), true),
-            (None, Some(NoDocuments::Storage(error))) => (Some(format!("{UNREADABLE}: {error}")), true),
-            (None, unreadable) => (unreadable.map(|error| error.to_string()), false),
-        };
-        Standing { facts: AsOf { registry, rules, revision }, policies, refusal, is_unavailable }
-    }
-
-    /// Why this node answers reviews with 503, if it does. Blocks.
-    pub(crate) fn unavailable(&self) -> Option<String> {
-        let Standing { refusal, is_unavailable, .. } = self.standing(!self.consensus.quorum_reachable());
-        refusal.filter(|_| is_unavailable)
-    }
-
     /// Waits until the API server no longer sends reviews to this stopping node. Each response closes its connection: the API
     /// server would not repeat a review that it sends while the node closes one.
     pub(crate) async fn drain(&self) {
@@ -257,49 +211,6 @@ impl Admission {
         while is_called() && began.elapsed() < DRAINED_WITHIN {
             tokio::time::sleep(QUIET_FOR / 10).await;
         }
-    }
-
-    /// Why the options forbid decisions with this node's data, if they do.
-    fn too_stale(&self, is_stale: bool) -> Option<String> {
-        if !is_stale {
-            return None;
-        }
-        let stale_for = self.stale.lock().map_or(Duration::ZERO, |(since, _)| since.elapsed());
-        let (settings, lost) = (&self.config.admission, self.consensus.quorum_lost_for().max(stale_for));
-        match (settings.without_quorum, settings.max_staleness) {
-            (WithoutQuorum::Deny, _) => Some(
-                "the registry has no quorum, and admission.without_quorum is deny: bring back a majority of its nodes"
-                    .into(),
-            ),
-            (WithoutQuorum::Local, Some(limit)) if lost > limit => Some(format!(
-                "the registry has no quorum, and this node's data may be {} s old, more than \
-                 admission.max_staleness allows",
-                lost.as_secs()
-            )),
-            (WithoutQuorum::Local, _) => None,
-        }
-    }
-
-    /// Waits for up to `patience` until this node is up to date. Returns whether its data may be stale.
-    pub(super) async fn catch_up(&self, patience: Duration) -> bool {
-        let is_stale = !matches!(timeout(patience, self.consensus.read_barrier()).await, Ok(Ok(())));
-        let (mut stale, now) = (self.stale.lock(), Instant::now());
-        // If the last failure was long ago, nothing is known about the time since then, so a new period starts.
-        let since = stale.filter(|(_, last)| now - *last < ASKED_WITHIN).map_or(now, |(since, _)| since);
-        *stale = is_stale.then_some((since, now));
-        drop(stale);
-        if !is_stale {
-            self.readiness.caught_up();
-        }
-        is_stale
-    }
-
-    /// Explains the decision on an image in a pod.
-    pub(super) fn explained(&self, is_stale: bool, namespace: &str, image: &str) -> Result<Explanation, StorageError> {
-        let Standing { facts, policies, refusal, .. } = self.standing(is_stale);
-        let now_ms = self.consensus.now_ms();
-        let grounds = Grounds { facts: &facts, policies: &policies, now_ms, is_stale, refusal };
-        explain(&grounds, namespace, image)
     }
 }
 

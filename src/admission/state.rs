@@ -1,102 +1,120 @@
-//! The data for a decision: the applied state of this node at one revision, and the documents in force at that
-//! revision.
+//! The facts for a decision: the applied state of this node at one revision.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
-use flotilla_raft::{Registry, RepositoryName, Tag};
+use flotilla_raft::{Changed, Place, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
-use parking_lot::Mutex;
 
-use super::decide::Facts;
+use super::decide::{Facts, Known};
+use super::documents::Compiled;
+use super::lookups::Lookups;
+use crate::documents::block::Block;
+use crate::documents::demand::Demand;
 use crate::documents::images::ImageRules;
-use crate::documents::in_force::{DocumentError, InForce};
-use crate::documents::policy::{Mode, Policy};
+use crate::signatures::Proof;
+use crate::signatures::search::{Attached, SignatureSearch, Unusable};
 
-/// The settings and policies, which are compiled again when they change. Cheap to clone.
-#[derive(Clone)]
-pub(crate) struct Documents {
-    in_force: InForce,
-    compiled: Arc<Mutex<Option<Compiled>>>,
-    /// Whether this node was started with initial policies. If so, no decision is possible until there is a policy.
-    are_expected: bool,
-    own_names: Arc<[String]>,
+/// How many indexes that list an image are searched for signatures.
+const INDEXES_MAX: usize = 8;
+
+/// How many changes during a decision are examined. With more, it is made again.
+const CHANGES_MAX: usize = 1000;
+
+/// The state of this node at an applied revision. Its methods block.
+pub(crate) struct AsOf<'a> {
+    registry: Registry,
+    pub(super) documents: Compiled,
+    revision: u64,
+    lookups: &'a Lookups,
+    /// Whether a signed statement was not found.
+    has_missed: Cell<bool>,
 }
 
-/// The policies and settings at one revision.
-#[derive(Clone, Default)]
-pub(crate) struct Compiled {
-    /// The revision of the last change to any of them.
-    changed: u64,
-    pub(crate) policies: Arc<Vec<Policy>>,
-    pub(crate) rules: Arc<ImageRules>,
-}
-
-/// Why no decision is possible.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum NoDocuments {
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    Settings(#[from] DocumentError),
-    #[error("the initial policies (admission.policies) are not in force yet")]
-    NotYet,
-}
-
-impl Documents {
-    /// `own_names` are names of this registry, besides those in the settings.
-    pub(crate) fn new(in_force: InForce, are_expected: bool, own_names: Vec<String>) -> Self {
-        Self { in_force, compiled: Arc::default(), are_expected, own_names: own_names.into() }
+impl<'a> AsOf<'a> {
+    pub(super) fn new(registry: Registry, documents: Compiled, revision: u64, lookups: &'a Lookups) -> Self {
+        Self { registry, documents, revision, lookups, has_missed: Cell::new(false) }
     }
 
-    /// The documents that were in force at an applied revision.
-    ///
-    /// # Errors
-    /// The data is damaged, an enforced policy depends on unreadable settings, or the initial policies
-    /// are not in force yet.
-    pub(crate) fn at(&self, registry: &Registry, revision: u64) -> Result<Compiled, NoDocuments> {
-        let policies_changed = registry.kind_revision("policy")?;
-        if policies_changed == 0 && self.are_expected {
-            return Err(NoDocuments::NotYet);
+    /// Whether a statement that was not found may have existed at this revision, or has been fetched since. The state only
+    /// lists the referrers that exist now.
+    pub(super) fn is_outdated(&self) -> Result<bool, StorageError> {
+        if !self.has_missed.get() {
+            return Ok(false);
         }
-        let changed = policies_changed.max(registry.kind_revision("settings")?);
-        let known = self.compiled.lock().clone();
-        if let Some(compiled) = known.filter(|compiled| compiled.changed == changed && changed <= revision) {
-            return Ok(compiled);
-        }
-        let policies = self.in_force.policies_at(registry, revision)?;
-        let mut rules = match self.in_force.settings_at(registry, revision) {
-            Err(DocumentError::Unreadable(_)) if policies.iter().all(|policy| policy.mode != Mode::Enforce) => {
-                ImageRules::default()
+        let changes = self.registry.changes(Place::after(self.revision), CHANGES_MAX)?;
+        let has_deleted = changes.iter().any(|(_, change)| change.what == Changed::ManifestDelete);
+        Ok(self.lookups.take_fetched() || has_deleted || changes.len() == CHANGES_MAX)
+    }
+
+    /// Calls `is_enough` for each signature that may concern an image, with its repository and the manifest that it is attached
+    /// to: the image, or an index that lists it. Returns whether it ever was. `demand` says where else to look, and what to read
+    /// first.
+    pub(super) fn any_signature(
+        &self,
+        image: &Known,
+        demand: &Demand,
+        mut is_enough: impl FnMut(&RepositoryName, &Digest, Attached) -> bool,
+    ) -> Result<bool, StorageError> {
+        self.any_place(image, demand, |repository, subject| {
+            let Self { registry, documents, revision, lookups, .. } = self;
+            let search = SignatureSearch {
+                registry,
+                revision: *revision,
+                signers: &documents.signers,
+                files: *lookups,
+                repository,
+            };
+            search.any(subject, &demand.kind, |attached| is_enough(repository, subject, attached))
+        })
+    }
+
+    fn any_place(
+        &self,
+        image: &Known,
+        demand: &Demand,
+        mut is_enough: impl FnMut(&RepositoryName, &Digest) -> Result<bool, StorageError>,
+    ) -> Result<bool, StorageError> {
+        let Some(digest) = image.digest else { return Ok(false) };
+        let signers = self.documents.signers.all.iter().filter(|signer| demand.signers.contains(&signer.name));
+        let mut repositories: Vec<_> =
+            image.repository.iter().chain(signers.flat_map(|signer| &signer.repository)).collect();
+        repositories.sort();
+        repositories.dedup();
+        let mut is_signed = |subject: &Digest| {
+            for repository in &repositories {
+                if is_enough(repository, subject)? {
+                    return Ok(true);
+                }
             }
-            settings => ImageRules::of(&*settings?),
+            Ok::<_, StorageError>(false)
         };
-        rules.add_names(&self.own_names);
-        let compiled = Compiled { changed, policies: Arc::new(policies), rules: Arc::new(rules) };
-        if changed <= revision {
-            *self.compiled.lock() = Some(compiled.clone());
+        if is_signed(&digest)? {
+            return Ok(true);
         }
-        Ok(compiled)
+        // cosign only signs the index, unless it is told otherwise.
+        let Some(repository) = &image.repository else { return Ok(false) };
+        for index in self.registry.indexes_with(repository, &digest, INDEXES_MAX)? {
+            if self.manifest(repository, &index)?.is_some() && is_signed(&index)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
-/// The state of this node at an applied revision.
-pub(crate) struct AsOf {
-    pub(crate) registry: Registry,
-    pub(crate) rules: Arc<ImageRules>,
-    pub(crate) revision: u64,
-}
-
-impl Facts for AsOf {
+impl Facts for AsOf<'_> {
     fn revision(&self) -> u64 {
         self.revision
     }
 
     fn rules(&self) -> &ImageRules {
-        &self.rules
+        &self.documents.rules
     }
 
     fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, StorageError> {
-        Ok(self.registry.tag_at(repository, tag, self.revision)?.and_then(|(_, version)| version.digest))
+        let stored = self.registry.tag_at(repository, tag, self.revision)?.and_then(|(_, version)| version.digest);
+        Ok(stored.or_else(|| self.lookups.blocked_at_upstream(repository, tag)))
     }
 
     fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, StorageError> {
@@ -113,5 +131,45 @@ impl Facts for AsOf {
 
     fn tag_was(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, StorageError> {
         self.registry.tag_was(repository, tag, digest, self.revision)
+    }
+
+    fn block(&self, image: &Known) -> Result<Option<Arc<Block>>, StorageError> {
+        let blocks = &self.documents.blocks;
+        if blocks.all.is_empty() {
+            return Ok(None);
+        }
+        let stored = image.repository.as_ref().zip(image.digest.as_ref());
+        let record =
+            stored.map(|(repository, digest)| self.registry.manifest(repository, digest)).transpose()?.flatten();
+        let mut digests = image.digest.iter().chain(record.iter().flat_map(|record| &record.manifests));
+        let by_digest = digests.find_map(|digest| blocks.of_digest(digest));
+        Ok(by_digest.or_else(|| blocks.of_name(&image.reference, image.digest.is_some())).cloned())
+    }
+
+    fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {
+        let mut unread = None;
+        let is_found = self.any_signature(image, demand, |_, subject, attached| match attached.statement {
+            Ok(statement) => statement.check(subject, demand, now_ms).is_ok(),
+            Err(Unusable::Unread(reason)) => {
+                unread.get_or_insert(reason);
+                false
+            }
+            Err(Unusable::Invalid(_)) => false,
+        })?;
+        if is_found {
+            return Ok(Proof::Found);
+        }
+        self.has_missed.set(true);
+        // Only now, so that no pod waits for an upstream if its signature is here.
+        let mut failed = image
+            .repository
+            .as_ref()
+            .and_then(|repository| self.lookups.failure_in(repository))
+            .filter(|_| image.digest.is_none());
+        self.any_place(image, demand, |repository, subject| {
+            failed = self.lookups.fetch_signatures(repository, *subject).err().or(failed.take());
+            Ok(false)
+        })?;
+        Ok(failed.or(unread).map_or(Proof::Missing, Proof::Undecided))
     }
 }

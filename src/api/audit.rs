@@ -2,12 +2,13 @@
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use clap::ValueEnum as _;
+use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::audit::{Action, AuditFilter, AuditRecord, FOUND_MAX, SearchError, newest};
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::query;
+use crate::http::request::{query, query_all};
 use crate::node::Node;
 use crate::timestamp::{now, rfc3339};
 use crate::values::{duration, patterns};
@@ -30,6 +31,7 @@ pub(crate) struct AuditRecords {
         ("until" = Option<String>, Query, description = "Only requests that ended before this time"),
         ("who" = Option<String>, Query, description = "Only requests of this client, such as `user:alice`"),
         ("repository" = Option<String>, Query, description = "Only requests for repositories that match this glob"),
+        ("digest" = Option<String>, Query, description = "Only requests for this manifest or blob, also by a tag. May be repeated"),
         ("action" = Option<String>, Query, description = "`read`, `write` or `refused`: only requests of this kind"),
     ),
     responses((status = 200, body = AuditRecords)),
@@ -64,6 +66,9 @@ pub(crate) async fn search_all(node: &Node, request: &HttpRequest) -> Result<Aud
             Err(name) => unreachable.push(name),
         }
     }
+    // Releases before 0.13 ignore this parameter.
+    let digests = digests(request)?;
+    records.retain(|record| digests.is_empty() || digests.iter().any(|digest| record.is_about(digest)));
     is_cut |= records.len() > FOUND_MAX;
     Ok(AuditRecords { records: newest(records), is_cut, unreachable })
 }
@@ -83,6 +88,7 @@ pub(crate) async fn search(node: &Node, request: &HttpRequest) -> Result<Vec<Aud
     let repository = parameter("repository").map(|pattern| patterns::filter(&pattern)).transpose();
     let action = parameter("action").map(|name| Action::from_str(&name, false)).transpose();
     let wanted = AuditFilter {
+        digests: digests(request)?,
         since: time("since")?.unwrap_or_default(),
         until: time("until")?,
         who: parameter("who"),
@@ -100,4 +106,8 @@ pub(crate) async fn search(node: &Node, request: &HttpRequest) -> Result<Vec<Aud
         })
     })
     .await
+}
+
+fn digests(request: &HttpRequest) -> Result<Vec<String>, HttpError> {
+    query_all(request, "digest").iter().map(|text| Ok(text.parse::<Digest>()?.to_string())).collect()
 }

@@ -66,6 +66,9 @@ pub(crate) struct ListedVersion {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct DocumentChanges {
     pub(crate) changes: Vec<ChangedDocument>,
+    /// If a block is among them: the nodes that have not confirmed the change, and may not follow it yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unconfirmed: Vec<String>,
 }
 
 /// The result for one document.
@@ -145,14 +148,24 @@ async fn put_documents(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let expected = revision::expected(&request)?;
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await?;
-    let memory = node.oci.memory_to_read(body.len()).await?;
     let is_restored = query(&request, "restore").is_some_and(|value| value == "true");
     let since = query(&request, "unchanged_since").map(|text| text.parse()).transpose();
     let unchanged_since = since.map_err(|_| refused("unchanged_since must be a revision"))?;
+    let documents = documents_in(&node, &request, payload).await?;
+    Ok(changed(&node, put_on_terms(&node, documents, Terms { expected, unchanged_since, is_restored }).await?).await)
+}
+
+/// The documents in the body of a request.
+pub(super) async fn documents_in(
+    node: &Node,
+    request: &HttpRequest,
+    payload: web::Payload,
+) -> Result<Vec<Document>, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await?;
+    let memory = node.oci.memory_to_read(body.len()).await?;
     let is_form = request.content_type() == "application/x-www-form-urlencoded";
-    let documents = blocking_http(move || {
+    blocking_http(move || {
         let _memory = memory;
         let text = text::decode(&body).map_err(refused)?;
         let is_flattened = is_form && !text.contains('\n') && !text.starts_with('{');
@@ -162,8 +175,7 @@ async fn put_documents(
             documents => Ok(documents),
         }
     })
-    .await?;
-    put_on_terms(&node, documents, Terms { expected, unchanged_since, is_restored }).await.map(changed)
+    .await
 }
 
 /// Returns a document as it was written.
@@ -218,7 +230,8 @@ async fn delete_document(
 ) -> Result<HttpResponse, HttpError> {
     let (document, expected) = (name(path)?, revision::expected(&request)?);
     let revision = change(&node, documents::delete(document.clone(), expected.map(DocumentCondition::At))).await?;
-    Ok(changed(vec![ChangedDocument { document, revision, result: DocumentResult::Deleted, warnings: Vec::new() }]))
+    let deleted = ChangedDocument { document, revision, result: DocumentResult::Deleted, warnings: Vec::new() };
+    Ok(changed(&node, vec![deleted]).await)
 }
 
 /// Lists the versions of a document, newest first.
@@ -281,7 +294,7 @@ async fn roll_document_back(
     let missing = || HttpError::not_found(Code::Unsupported, format!("{name} did not exist at revision {revision}"));
     let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(missing)?;
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
-    put_all(&node, documents, expected).await.map(changed)
+    Ok(changed(&node, put_all(&node, documents, expected).await?).await)
 }
 
 /// Changes documents, and waits until no reachable node uses the former ones: somebody may just have lost a permission.
@@ -380,9 +393,14 @@ fn was_in_force(registry: &Registry, document: &Document) -> Result<bool, Storag
     Ok(false)
 }
 
-fn changed(changes: Vec<ChangedDocument>) -> HttpResponse {
+async fn changed(node: &Node, changes: Vec<ChangedDocument>) -> HttpResponse {
     let revision = changes.iter().map(|change| change.revision).max().unwrap_or_default();
-    at_revision(revision, Freshness::Current, &DocumentChanges { changes })
+    // Also if it is unchanged: that is how an operator asks again.
+    let unconfirmed = match changes.iter().any(|change| change.document.kind() == "block") {
+        true => node.consensus.wait_applied_everywhere(revision).await,
+        false => Vec::new(),
+    };
+    at_revision(revision, Freshness::Current, &DocumentChanges { changes, unconfirmed })
 }
 
 /// The revision in the query of the request, or else the newest one.

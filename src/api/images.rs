@@ -1,5 +1,7 @@
 //! Lists all images at one revision, for exports.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
@@ -8,7 +10,7 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{ManifestRecord, Registry, RepositoryName, Tag};
+use flotilla_raft::{DocumentName, ManifestRecord, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -44,6 +46,9 @@ pub(crate) struct Images {
     pub(crate) revision: u64,
     pub(crate) tags: Vec<TagOfImage>,
     pub(crate) manifests: Vec<ImageManifest>,
+    /// The documents that block manifests on this page now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) blocks: Vec<String>,
 }
 
 /// A tag and the manifest that it points at.
@@ -149,6 +154,8 @@ struct FoundManifest {
 struct Rows {
     tags: Vec<TagOfImage>,
     manifests: Vec<FoundManifest>,
+    /// The texts of their blocks.
+    blocks: BTreeMap<DocumentName, String>,
     /// Where the next page begins; `None` on the last one.
     next: Option<Position>,
 }
@@ -183,7 +190,12 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     let rows = blocking_http(move || read(&registry, revision, after, &wanted, only_tags, &client)).await?;
     past::still_kept(&node.oci, revision)?;
 
-    let mut images = Images { revision, tags: rows.tags, manifests: Vec::with_capacity(rows.manifests.len()) };
+    let mut images = Images {
+        revision,
+        tags: rows.tags,
+        manifests: Vec::with_capacity(rows.manifests.len()),
+        blocks: rows.blocks.into_values().collect(),
+    };
     for FoundManifest { repository, digest, record, blobs } in rows.manifests {
         let content = match manifests::bytes(&node.oci, &digest, &record).await {
             Ok(bytes) => Some(STANDARD.encode(bytes)),
@@ -248,6 +260,14 @@ fn read(
                     let Some(record) = record else { continue };
                     let blobs = registry.blobs_of(&repository, &record)?;
                     bytes += record.size;
+                    for block in registry.blocks_of(&digest)? {
+                        if let Entry::Vacant(new) = rows.blocks.entry(block)
+                            && let Some(text) =
+                                registry.document_at(new.key(), u64::MAX)?.and_then(|(_, version)| version.text)
+                        {
+                            bytes += new.insert(text).len() as u64;
+                        }
+                    }
                     rows.manifests.push(FoundManifest { repository: repository.clone(), digest, record, blobs });
                     if bytes >= PAGE_BYTES {
                         within = Within::Manifests(Some(digest));

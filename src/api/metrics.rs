@@ -62,6 +62,7 @@ fn page(node: &Node) -> String {
     node.guard.access().refusals().register(&mut registry);
     node.requests.register(&mut registry);
     node.admission.metrics.register(&mut registry);
+    node.running.register(&mut registry);
     node.secret.register(&mut registry);
     node.fetcher.metrics().register(&mut registry);
     node.upkeep.scrub().register(&mut registry);

@@ -4,6 +4,7 @@
 pub(crate) mod access;
 mod admission;
 pub(crate) mod audit;
+pub(crate) mod blocks;
 pub(crate) mod cluster;
 pub(crate) mod documents;
 pub(crate) mod former;
@@ -15,6 +16,7 @@ mod probes;
 pub(crate) mod report;
 pub(crate) mod repositories;
 pub(crate) mod retention;
+pub(crate) mod running;
 pub(crate) mod scrub;
 pub(crate) mod status;
 pub(crate) mod tags;
@@ -43,6 +45,8 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     retention::configure(routes);
     repositories::configure(routes);
     documents::configure(routes);
+    routes.service(blocks::plan_block);
+    running::configure(routes);
     former::configure(routes);
     routes.service(audit::search_audit);
     routes.service(tags::tag_history).service(tags::roll_back_tag).service(transaction::transact).service(watch::watch);
@@ -67,6 +71,8 @@ async fn propose(node: &Node, command: Command) -> Result<u64, HttpError> {
 async fn require_level(node: &Node, level: u32) -> Result<(), HttpError> {
     match node.consensus.reaches_level(level).await {
         true => Ok(()),
-        false => Err(HttpError::unavailable("some nodes run an earlier release: upgrade them, then try again")),
+        false => Err(HttpError::unavailable(
+            "some nodes may run an earlier release, which would not follow this: upgrade them, run `flotilla cluster upgrade`, and try again",
+        )),
     }
 }

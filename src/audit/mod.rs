@@ -102,6 +102,11 @@ pub(crate) struct AuditRecord<'a> {
 }
 
 impl AuditRecord<'_> {
+    /// Whether a manifest or blob was sent, received or asked for.
+    pub(crate) fn is_about(&self, digest: &str) -> bool {
+        self.digest.as_deref() == Some(digest) || self.path.ends_with(digest)
+    }
+
     /// The path for a table: of a digest at its end, only the first twelve digits.
     pub(crate) fn short_path(&self) -> String {
         match self.path.rsplit_once(':') {

@@ -87,6 +87,8 @@ pub(crate) struct AuditFilter {
     pub(crate) who: Option<String>,
     pub(crate) repository: Option<GlobMatcher>,
     pub(crate) action: Option<Action>,
+    /// Any of these; empty includes all.
+    pub(crate) digests: Vec<String>,
 }
 
 /// A kind of request.
@@ -119,6 +121,7 @@ impl AuditFilter {
             && self.until.as_ref().is_none_or(|until| *record.time < **until)
             && self.who.as_ref().is_none_or(is_who)
             && self.repository.as_ref().is_none_or(is_repository)
+            && (self.digests.is_empty() || self.digests.iter().any(|digest| record.is_about(digest)))
             && self.action.is_none_or(|action| match action {
                 Action::Read => reads,
                 Action::Write => !reads,

@@ -1,7 +1,5 @@
 //! `flotilla apply`: compares documents with those in force, says what they remove, and applies them.
 
-use std::fs::File;
-use std::io::{BufRead as _, BufReader, IsTerminal as _};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
@@ -11,17 +9,20 @@ use similar::TextDiff;
 
 use super::api::{self, Node};
 use super::documents::{change, text_at};
-use super::input;
 use super::output::{complain, say};
+use super::{confirm, input};
 use crate::api::documents::DocumentVersions;
+use crate::api::running::StoppedImages;
 use crate::documents::{Document, files, join, parse_stored, removals};
+use crate::running::StoppedImage;
 use crate::values::text;
 
-/// Apply documents from files: all of them or none. They are settings, policies, access
+/// Apply documents from files: all of them or none. They are settings, policies, signers, blocks, access
 /// rules, retention rules with quotas, issuers and accounts.
 ///
 /// Each replaces the whole document with its name; other documents do not change. In a terminal, the command asks before
-/// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy.
+/// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, and before it
+/// stops images that run in Kubernetes from starting again.
 #[derive(Debug, clap::Args)]
 pub(super) struct Apply {
     /// A YAML or JSON file, a directory of such files (without subdirectories), or - for standard input. `---`
@@ -78,19 +79,21 @@ impl Apply {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
         }
-        let mut is_asked = false;
+        let (mut is_asked, mut deciding) = (false, Vec::new());
         for Document { name, text, .. } in &documents {
             let old = match versions.iter().any(|version| version.document == *name) {
                 true => Some(text_at(&self.node, name, revision).await?),
                 false => None,
             };
             is_asked |= self.show(name, old.as_deref(), text);
+            if old.as_ref() != Some(text) && matches!(name.kind(), "policy" | "signer" | "block" | "settings") {
+                deciding.push(text.clone());
+            }
         }
+        is_asked |= self.show_stopped(deciding).await;
         if is_asked && !self.yes {
-            match self.terminal() {
-                Some(terminal) => {
-                    ensure!(tokio::task::spawn_blocking(|| confirm(terminal)).await??, "Nothing was changed")
-                }
+            match confirm::ask("Apply this?", self.is_piped()).await? {
+                Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),
                 None if self.diff => {
                     complain("nothing was changed: add --yes to apply this");
                     return Ok(());
@@ -137,16 +140,26 @@ impl Apply {
         Ok(false)
     }
 
-    /// Where a person can answer, even if the documents came from standard input.
-    fn terminal(&self) -> Option<File> {
-        let is_watched = std::io::stderr().is_terminal() && (self.is_piped() || std::io::stdin().is_terminal());
-        is_watched.then(|| File::open("/dev/tty").ok()).flatten()
+    /// Prints the images in use that could not start again. Returns whether there are any, or may be.
+    async fn show_stopped(&self, changed: Vec<String>) -> bool {
+        if changed.is_empty() {
+            return false;
+        }
+        let found = async {
+            let fill = |request: RequestBuilder| request.timeout(api::PATIENCE).body(join(changed));
+            let answer = self.node.open(Method::POST, "/api/v1/running/preview", fill).await?;
+            match answer.status() {
+                // The node knows no Kubernetes cluster, or the next request will get the same refusal.
+                status if status.is_client_error() => anyhow::Ok(Vec::new()),
+                _ => Ok(api::accepted(answer).await?.json::<StoppedImages>().await?.stopped),
+            }
+        };
+        let found = found
+            .await
+            .inspect_err(|error| complain(format_args!("warning: it is unknown what this would stop: {error:#}")));
+        for StoppedImage { image, used_by, refusal } in found.iter().flatten() {
+            complain(format_args!("{image} could not start again ({refusal}); used by {}", used_by.join(", ")));
+        }
+        !found.is_ok_and(|stopped| stopped.is_empty())
     }
-}
-
-fn confirm(terminal: File) -> anyhow::Result<bool> {
-    eprint!("Apply this? [y/N] ");
-    let mut typed = String::new();
-    BufReader::new(terminal).read_line(&mut typed)?;
-    Ok(matches!(typed.trim().to_lowercase().as_str(), "y" | "yes"))
 }

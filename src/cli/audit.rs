@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
+use flotilla_storage::Digest;
 use reqwest::Method;
 
 use super::access::full_name;
@@ -29,6 +30,10 @@ pub(super) struct Audit {
     #[arg(long, value_name = "GLOB")]
     repository: Option<String>,
 
+    /// Only requests for this manifest or blob, also by a tag. May be repeated
+    #[arg(long)]
+    digest: Vec<Digest>,
+
     /// Only requests that read something, that change something, or that were refused
     #[arg(long)]
     action: Option<Action>,
@@ -53,6 +58,7 @@ impl Audit {
         parameters.extend_pairs(self.until.map(|until| ("until", ago(until))));
         parameters.extend_pairs(self.who.iter().map(|who| ("who", full_name(who))));
         parameters.extend_pairs(self.repository.iter().map(|repository| ("repository", repository)));
+        parameters.extend_pairs(self.digest.iter().map(|digest| ("digest", digest.to_string())));
         let action = self.action.and_then(|action| action.to_possible_value());
         parameters.extend_pairs(action.iter().map(|action| ("action", action.get_name())));
         let path = format!("/api/v1/audit?{}", parameters.finish());

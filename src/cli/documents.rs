@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use flotilla_raft::{DocumentName, InvalidName};
-use reqwest::{Method, RequestBuilder};
+use reqwest::{Method, RequestBuilder, Response};
 
 use super::api::{self, Node};
 use super::input;
@@ -165,7 +165,15 @@ pub(super) async fn change(
     path: &str,
     fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
 ) -> anyhow::Result<()> {
-    let DocumentChanges { changes } = node.send(method, path, fill).await?.json().await?;
+    show_changes(node.send(method, path, fill).await?).await
+}
+
+/// Prints the response to a change.
+///
+/// # Errors
+/// A node has not confirmed a block.
+pub(super) async fn show_changes(answer: Response) -> anyhow::Result<()> {
+    let DocumentChanges { changes, unconfirmed } = answer.json().await?;
     for ChangedDocument { document, revision, result, warnings } in changes {
         warnings.iter().for_each(|warning| {
             complain(format_args!("warning: {document}: {}", warning.trim_start_matches(&format!("{document}: "))))
@@ -178,5 +186,10 @@ pub(super) async fn change(
         };
         say(format_args!("{document} {result} (revision {revision})"));
     }
+    ensure!(
+        unconfirmed.is_empty(),
+        "not confirmed by {}: such a node may not follow this until it has caught up. See `flotilla status`",
+        unconfirmed.join(", ")
+    );
     Ok(())
 }

@@ -198,7 +198,7 @@ async fn apply(file: &Path, node: &Node) -> anyhow::Result<()> {
     let others = checked.iter().find(|document| document.name.kind() != "policy");
     anyhow::ensure!(!checked.is_empty() && others.is_none(), "{} must contain policies only", file.display());
     let done = node.send(Method::PUT, "/api/v1/documents", |request| request.body(policies)).await?;
-    let DocumentChanges { changes } = done.json().await?;
+    let DocumentChanges { changes, .. } = done.json().await?;
     for change in changes {
         let name = change.document.as_str().trim_start_matches("policy/");
         say(format_args!("policy {name}: done at revision {}", change.revision));

@@ -9,9 +9,11 @@ mod api;
 mod apply;
 mod archive;
 mod audit;
+mod block;
 mod check_config;
 mod cluster;
 mod completions;
+mod confirm;
 mod credential_provider;
 mod data_dir;
 mod dev;
@@ -28,6 +30,7 @@ mod password;
 mod policy;
 mod repository;
 mod retention;
+mod running;
 mod scrub;
 mod secret;
 mod serve;
@@ -63,6 +66,9 @@ enum Command {
     CheckConfig(check_config::CheckConfig),
     Dev(dev::Dev),
     Apply(apply::Apply),
+    Block(block::BlockCommand),
+    Unblock(block::Unblock),
+    Running(running::RunningCommand),
     #[command(flatten)]
     Documents(documents::DocumentsCommand),
     #[command(subcommand)]
@@ -121,6 +127,9 @@ pub(crate) fn run() -> ExitCode {
         Command::CheckConfig(check_config) => check_config.run(),
         Command::Dev(dev) => dev.run(),
         Command::Apply(apply) => apply.run().map(|()| ExitCode::SUCCESS),
+        Command::Block(block) => block.run(),
+        Command::Unblock(unblock) => unblock.run(),
+        Command::Running(running) => running.run(),
         Command::Documents(documents) => documents.run(),
         Command::Cluster(cluster) => cluster.run(),
         Command::Status(status) => status.run(),

@@ -45,6 +45,11 @@ impl ImageRules {
         self.registry_names.extend(names.iter().cloned());
     }
 
+    /// Whether images name this registry with this host.
+    pub(crate) fn is_own(&self, registry: &str) -> bool {
+        self.registry_names.contains(registry)
+    }
+
     /// Whether a rule makes this tag immutable.
     pub(crate) fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
         self.rules.immovable(repository, tag).is_some()
@@ -53,7 +58,7 @@ impl ImageRules {
     /// The repository of this registry that contains an image, if there is one: by a name of this registry, or else by
     /// an alias.
     pub(crate) fn repository_of(&self, registry: &str, repository: &RepositoryName) -> Option<RepositoryName> {
-        if self.registry_names.contains(registry) {
+        if self.is_own(registry) {
             return Some(repository.clone());
         }
         let name = format!("{registry}/{repository}");

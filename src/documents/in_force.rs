@@ -4,11 +4,11 @@
 //!
 //! | Kind | While it is unreadable |
 //! |---|---|
-//! | access, user, robot, issuer | It grants nothing |
+//! | access, user, robot, issuer, signer | It grants nothing |
 //! | policy | It objects to every image in its namespaces |
-//! | retention, settings | What depends on it fails with [`DocumentError::Unreadable`] |
+//! | retention, settings, block | What depends on it fails with [`DocumentError::Unreadable`] |
 //!
-//! Immutable tags and quotas stay in force in any case, because the state machine has its own copy of them.
+//! Immutable tags, quotas and blocked digests stay in force in any case, because the state machine has its own copy of them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -19,11 +19,13 @@ use parking_lot::Mutex;
 
 use super::access::AccessRules;
 use super::account::{Robot, User};
+use super::block::Block;
 use super::issuer::Issuer;
 use super::policy::Policy;
 use super::references::{Defined, References};
 use super::retention::RetentionRules;
 use super::settings::Settings;
+use super::signer::Signer;
 use super::upstreams::{self, Named, Upstream};
 use super::{Document, InvalidDocument};
 
@@ -43,6 +45,8 @@ struct Kinds {
     users: OfKind<User>,
     robots: OfKind<Robot>,
     issuers: OfKind<Issuer>,
+    blocks: OfKind<Block>,
+    signers: OfKind<Signer>,
     default_settings: Arc<Settings>,
 }
 
@@ -97,6 +101,24 @@ impl InForce {
         Ok(policies.collect())
     }
 
+    pub(crate) fn blocks(&self, registry: &Registry) -> Result<Vec<Arc<Block>>, DocumentError> {
+        self.blocks_at(registry, NOW)
+    }
+
+    /// The blocks at an applied revision.
+    pub(crate) fn blocks_at(&self, registry: &Registry, revision: u64) -> Result<Vec<Arc<Block>>, DocumentError> {
+        self.0.blocks.at(registry, revision)?.iter().map(|stored| Ok(stored.parsed.clone()?)).collect()
+    }
+
+    pub(crate) fn signers(&self, registry: &Registry) -> Result<Vec<Arc<Signer>>, StorageError> {
+        self.signers_at(registry, NOW)
+    }
+
+    /// The signers at an applied revision.
+    pub(crate) fn signers_at(&self, registry: &Registry, revision: u64) -> Result<Vec<Arc<Signer>>, StorageError> {
+        Ok(self.0.signers.at(registry, revision)?.iter().filter_map(|stored| stored.parsed.clone().ok()).collect())
+    }
+
     pub(crate) fn retention(&self, registry: &Registry) -> Result<Versioned<RetentionRules>, DocumentError> {
         let stored = self.0.retention.at(registry, NOW)?;
         Ok(stored.first().map(|stored| stored.versioned()).transpose()?.unwrap_or_default())
@@ -134,7 +156,18 @@ impl InForce {
     }
 
     fn reviews(&self, registry: &Registry) -> Result<BTreeMap<DocumentName, DocumentReview>, StorageError> {
-        let Kinds { settings, retention, access, policies, users, robots, issuers, default_settings: _ } = &*self.0;
+        let Kinds {
+            settings,
+            retention,
+            access,
+            policies,
+            users,
+            robots,
+            issuers,
+            blocks,
+            signers,
+            default_settings: _,
+        } = &*self.0;
         let all = [
             settings.reviews(registry)?,
             retention.reviews(registry)?,
@@ -143,6 +176,8 @@ impl InForce {
             users.reviews(registry)?,
             robots.reviews(registry)?,
             issuers.reviews(registry)?,
+            blocks.reviews(registry)?,
+            signers.reviews(registry)?,
         ];
         Ok(all.into_iter().flatten().collect())
     }
@@ -224,6 +259,8 @@ kinds! {
     "user": User = |text, _| User::parse(text);
     "robot": Robot = |text, _| Robot::parse(text);
     "issuer": Issuer = |text, _| Issuer::parse(text);
+    "block": Block = |text, _| Block::parse(text);
+    "signer": Signer = |text, _| Signer::parse(text);
 }
 
 struct StoredDocument<T> {

@@ -1,13 +1,15 @@
-//! Documents: settings, policies, access and retention rules, accounts and issuers, written in YAML or JSON. Each
-//! begins with its `kind`. Policies, accounts and issuers also have a `name`.
+//! Documents: settings, policies, blocks, signers, access and retention rules, accounts and issuers, written in YAML or
+//! JSON. Each begins with its `kind`. Kinds of which there can be several also have a `name`.
 //!
 //! All kinds share one command in the log, one API ([`crate::api`]) and one set of CLI commands. Settings take effect
-//! in `flotilla_raft::rules` and [`crate::admission`], policies in [`crate::admission`], and the others in
+//! in `flotilla_raft::rules` and [`crate::admission`], policies, blocks and signers in [`crate::admission`], and the others in
 //! [`crate::access`].
 
 pub(crate) mod access;
 pub(crate) mod account;
 mod alias;
+pub(crate) mod block;
+pub(crate) mod demand;
 pub(crate) mod files;
 pub(crate) mod image_reference;
 pub(crate) mod images;
@@ -21,6 +23,7 @@ pub(crate) mod references;
 pub(crate) mod removals;
 pub(crate) mod retention;
 pub(crate) mod settings;
+pub(crate) mod signer;
 mod spelling;
 pub(crate) mod upstreams;
 
@@ -30,15 +33,18 @@ use std::time::Duration;
 
 use flotilla_raft::rules::{RuleSet, SpaceRules};
 use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentName};
+use flotilla_storage::Digest;
 use serde::Deserialize;
 
 use access::AccessRules;
 use account::{Robot, User};
+use block::Block;
 use issuer::Issuer;
 use policy::Policy;
 use references::{Defined, References};
 use retention::RetentionRules;
 use settings::Settings;
+use signer::Signer;
 use spelling::Spelling;
 use upstreams::Upstream;
 
@@ -54,6 +60,9 @@ pub(crate) const CHANGE_MAX: usize = 1 << 20;
 /// The longest duration in a document.
 const TIME_MAX: Duration = Duration::from_secs(3660 * 24 * 60 * 60);
 
+/// The level of the state from which on all nodes know blocks and signers. Earlier releases would ignore them.
+pub(crate) const BLOCKS_LEVEL: u32 = 5;
+
 /// The kind of a document, which is also the first part of its full name.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -65,6 +74,8 @@ enum Kind {
     Robot,
     Issuer,
     Retention,
+    Block,
+    Signer,
 }
 
 /// The field that all kinds have.
@@ -88,6 +99,8 @@ pub(crate) struct Document {
     rules: Option<Box<RuleSet>>,
     /// The rules about space, for apply. Only the document about retention has them.
     space: Option<Box<SpaceRules>>,
+    /// The digests that a block stops, for apply.
+    blocked: Vec<Digest>,
 }
 
 /// Why a document is invalid, with the place and a correction.
@@ -115,14 +128,15 @@ impl Document {
         let Head { kind } =
             yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("missing field `kind`") {
                 true => InvalidDocument(format!(
-                    "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer or \
-                 retention"
+                    "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer, \
+                 retention, block or signer"
                 )),
                 false => InvalidDocument(reason),
             })?;
         let at =
             |kind: &str, invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
         let (mut space, mut level, mut references) = (None, 1, References::default());
+        let mut blocked = Vec::new();
         let (name, rules) = match kind {
             Kind::Settings => {
                 let settings: Settings = yaml(padded)?;
@@ -134,7 +148,20 @@ impl Document {
             }
             Kind::Policy => {
                 let policy = Policy::read(padded, 0, is_new).map_err(|invalid| at("policy", &invalid))?;
+                references.clients = policy.signers();
+                level = if references.clients.is_empty() { level } else { BLOCKS_LEVEL };
                 (format!("policy/{}", policy.name), None)
+            }
+            Kind::Block => {
+                let block = Block::parse(padded).map_err(|invalid| at("block", &invalid))?;
+                (level, blocked) = (BLOCKS_LEVEL, block.digests);
+                (format!("block/{}", block.name), None)
+            }
+            Kind::Signer => {
+                let signer = Signer::parse(padded).map_err(|invalid| at("signer", &invalid))?;
+                references.define("signer", [&signer.name]);
+                level = BLOCKS_LEVEL;
+                (format!("signer/{}", signer.name), None)
             }
             Kind::Access => {
                 references = AccessRules::read(padded, is_new).map_err(|invalid| at("access", &invalid))?.references();
@@ -168,7 +195,16 @@ impl Document {
         let name: DocumentName = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
         let spelling = Spelling::of(text);
         let flaw = spelling.flaw.map(|flaw| at(name.kind(), &flaw).0);
-        Ok(Self { name, text: text.to_owned(), level: level.max(spelling.level), flaw, references, rules, space })
+        Ok(Self {
+            name,
+            text: text.to_owned(),
+            level: level.max(spelling.level),
+            flaw,
+            references,
+            rules,
+            space,
+            blocked,
+        })
     }
 
     /// Whether this is another text again, apart from empty lines and lines with comments.
@@ -270,8 +306,10 @@ fn numbered<T>(list: &str, rules: &[T], pattern: fn(&T) -> &String) -> Vec<(Stri
 pub(crate) fn put(documents: Vec<Document>, condition: Option<DocumentCondition>) -> Command {
     let rules = documents.iter().find_map(|document| document.rules.clone());
     let space = documents.iter().find_map(|document| document.space.clone());
+    let blocks = documents.iter().filter(|document| document.name.kind() == "block");
+    let blocks = blocks.map(|block| (block.name.clone(), block.blocked.clone())).collect();
     let changes = documents.into_iter().map(|Document { name, text, .. }| DocumentChange { name, text: Some(text) });
-    change(changes.collect(), condition, rules, space)
+    change(changes.collect(), condition, rules, space, blocks)
 }
 
 fn change(
@@ -279,8 +317,10 @@ fn change(
     condition: Option<DocumentCondition>,
     rules: Option<Box<RuleSet>>,
     space: Option<Box<SpaceRules>>,
+    blocks: Vec<(DocumentName, Vec<Digest>)>,
 ) -> Command {
     match space {
+        space if !blocks.is_empty() => Command::ChangeBlocks { changes, condition, rules, space, blocks },
         Some(space) => Command::ChangeRetention { changes, condition, rules, space },
         None => Command::ChangeDocuments { changes, condition, rules },
     }
@@ -290,7 +330,8 @@ fn change(
 pub(crate) fn delete(name: DocumentName, condition: Option<DocumentCondition>) -> Command {
     let rules = (name.kind() == "settings").then(Box::default);
     let space = (name.kind() == "retention").then(Box::default);
-    change(vec![DocumentChange { name, text: None }], condition, rules, space)
+    let blocks = Vec::from_iter((name.kind() == "block").then(|| (name.clone(), Vec::new())));
+    change(vec![DocumentChange { name, text: None }], condition, rules, space, blocks)
 }
 
 #[cfg(test)]
@@ -326,7 +367,7 @@ mod tests {
             (format!("{SETTINGS}---\nname: prod\n"), "line 4: begin the document with its kind: "),
             (
                 format!("{SETTINGS}---\nkind: polcy\n"),
-                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention at line 4",
+                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer at line 4",
             ),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "unknown field `rule`"),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "at line 8"),
@@ -376,6 +417,7 @@ mod tests {
             ("docs/admission.md", &["production", "ours-alone", "no-surprises", "would-be-stricter", "default"][..]),
             ("docs/retention.md", &["default"]),
             ("docs/settings.md", &["default"]),
+            ("docs/signatures.md", &["release", "signed", "scanned"]),
         ] {
             let text = std::fs::read_to_string(file).expect("a file");
             let blocks = text.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());

@@ -8,6 +8,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::demand::{Attested, Demand};
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
 use crate::values::patterns::{self, Names, check_stars};
@@ -118,6 +119,12 @@ pub(crate) struct Requirements {
     /// It must have been pushed to this registry within this time, such as `30d`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) max_age: Option<String>,
+    /// One of these signers must have signed it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    signed: Option<Vec<String>>,
+    /// It must have a signed statement of a type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attested: Option<Attested>,
 }
 
 /// A policy with compiled patterns.
@@ -145,7 +152,7 @@ pub(crate) struct CompiledRule {
 pub(crate) enum CompiledVerb {
     Deny,
     Approve,
-    Require { exists: bool, digest: bool, immutable_tag: bool, max_age_ms: Option<u64> },
+    Require { exists: bool, digest: bool, immutable_tag: bool, max_age_ms: Option<u64>, demands: Vec<Demand> },
 }
 
 /// A pattern that selects images.
@@ -227,12 +234,29 @@ impl Policy {
         }
     }
 
+    /// `signer:NAME` for each signer that a rule names, after the name of the rule.
+    pub(super) fn signers(&self) -> Vec<(String, String)> {
+        let of_rule = |rule: &CompiledRule| {
+            let signers = rule.demands().iter().flat_map(|demand| &demand.signers);
+            signers.map(|signer| (rule.name.clone(), format!("signer:{signer}"))).collect::<Vec<_>>()
+        };
+        self.rules.iter().flat_map(of_rule).collect()
+    }
+
     pub(crate) fn selects(&self, namespace: &str) -> bool {
         self.namespaces.iter().any(|pattern| pattern.is_match(namespace))
     }
 }
 
 impl CompiledRule {
+    /// The signed statements that it requires.
+    pub(crate) fn demands(&self) -> &[Demand] {
+        match &self.verb {
+            CompiledVerb::Require { demands, .. } => demands,
+            CompiledVerb::Deny | CompiledVerb::Approve => &[],
+        }
+    }
+
     fn new(number: usize, rule: Rule, is_new: bool) -> Result<Self, InvalidDocument> {
         let place = format!("rules[{number}]");
         if rule.images.is_empty() {
@@ -252,15 +276,19 @@ impl CompiledRule {
                 let max_age_ms = required.max_age.as_deref().map(duration::parse).transpose();
                 let max_age_ms =
                     max_age_ms.map_err(|error| refused(format_args!("{place}.verb.require.max_age"), error))?;
-                let Requirements { exists, digest, immutable_tag, .. } = required;
-                if !exists && !digest && !immutable_tag && max_age_ms.is_none() {
+                let Requirements { exists, digest, immutable_tag, signed, attested, .. } = required;
+                let demands = signed.map(Demand::signed).into_iter().chain(attested.map(Demand::attested));
+                let demands: Vec<_> = demands
+                    .collect::<Result<_, _>>()
+                    .map_err(|error| InvalidDocument(format!("{place}.verb.require.{error}")))?;
+                if !exists && !digest && !immutable_tag && max_age_ms.is_none() && demands.is_empty() {
                     return Err(refused(format_args!("{place}.verb.require"), "must contain at least one requirement"));
                 }
                 let max_age_ms = max_age_ms.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
                 if max_age_ms == Some(0) {
                     return Err(refused(format_args!("{place}.verb.require.max_age"), "must be greater than 0"));
                 }
-                CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms }
+                CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms, demands }
             }
         };
         let name = rule.name.filter(|name| !name.trim().is_empty());

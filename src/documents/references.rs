@@ -10,9 +10,9 @@ const WARNINGS_MAX: usize = 20;
 /// What one document defines and uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct References {
-    /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, and `registry:NAME` for each name of this registry.
+    /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, `signer:NAME`, and `registry:NAME` for each name of this registry.
     defines: Vec<String>,
-    /// The clients in access rules, each after its place.
+    /// The clients in access rules and the signers in policies, each after its place.
     pub(super) clients: Vec<(String, String)>,
     /// The patterns for repositories, each after its place.
     pub(super) repositories: Vec<(String, String)>,

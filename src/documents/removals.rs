@@ -26,7 +26,7 @@ pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
     let mut removals = Vec::new();
     for (field, was) in &old {
         let is_protective = match (kind, field.as_str()) {
-            ("settings", "immutable_tags") | ("retention" | "access", _) => true,
+            ("settings", "immutable_tags") | ("retention" | "access", _) | ("block", "digests") => true,
             ("policy", "pin") => {
                 is_enforced
                     && new.get(field).is_none_or(|pin| pin != "templates")

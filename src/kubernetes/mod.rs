@@ -3,8 +3,10 @@
 mod controller;
 mod events;
 mod installation;
+mod objects;
 mod running_images;
 mod stateful_set;
+pub(crate) mod survey;
 mod webhooks;
 
 use std::convert::Infallible;

@@ -6,6 +6,7 @@ use flotilla_raft::Tag;
 use flotilla_storage::Digest;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::documents::image_reference::ImageReference;
 use crate::http::error::HttpError;
 
 /// Everything except the unreserved characters of RFC 3986.
@@ -21,6 +22,11 @@ pub(crate) enum Reference {
 }
 
 impl Reference {
+    /// What a client asks for to pull an image: its digest, or else its tag.
+    pub(crate) fn of(image: &ImageReference) -> Option<Self> {
+        image.digest.map(Self::Digest).or(image.tag.clone().map(Self::Tag))
+    }
+
     /// Text with a colon is a digest, because tags cannot contain one.
     ///
     /// # Errors

@@ -67,6 +67,7 @@ pub(crate) async fn get(
             (digest, record)
         }
     };
+    oci.check_not_blocked(&digest)?;
     oci.pulls.note(repository, &digest);
     let content =
         Content { digest, size: record.size, inline: record.inline, media_type: &record.media_type, hot: true };

@@ -7,6 +7,7 @@ pub(crate) mod extract;
 pub(crate) mod manifest_document;
 pub(crate) mod manifests;
 pub(crate) mod past;
+pub(crate) mod platform;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;
 mod referrers;
@@ -15,16 +16,19 @@ pub(crate) mod uploads;
 
 use std::sync::Arc;
 
+use actix_web::http::StatusCode;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
+use bytes::Bytes;
 use flotilla_raft::{Answer, Command, Consensus, Outcome, Refusal, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use crate::blobs::Blobs;
 use crate::config::Config;
+use crate::documents::in_force::InForce;
 use crate::http::FLOTILLA_REVISION;
-use crate::http::error::{HttpError, blocking_http};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::memory::{Budget, Share};
 use crate::http::route::Route;
@@ -57,6 +61,7 @@ pub(crate) struct Oci {
     pub(crate) uploads: Uploads,
     /// The node's configuration.
     pub(crate) config: Arc<Config>,
+    in_force: InForce,
     hot: content::HotBodies,
     pulls: Pulls,
     /// Memory for request bodies that are read whole.
@@ -68,13 +73,14 @@ pub(crate) struct Oci {
 
 impl Oci {
     /// Starts with an empty cache.
-    pub(crate) fn new(uploads: Uploads, pulls: Pulls) -> Self {
+    pub(crate) fn new(uploads: Uploads, pulls: Pulls, in_force: InForce) -> Self {
         let blobs = uploads.blobs().clone();
         Self {
             consensus: blobs.consensus().clone(),
             config: blobs.config().clone(),
             blobs,
             uploads,
+            in_force,
             hot: content::HotBodies::new(),
             pulls,
             bodies: Budget::new(BODIES_MAX),
@@ -91,10 +97,30 @@ impl Oci {
         self.documents.wait(size.saturating_mul(EXAMINE_MEMORY)).await
     }
 
+    /// The bytes of a manifest or a small blob that is stored as a file.
+    ///
+    /// # Errors
+    /// 503 if no node that has them can be reached.
+    pub(crate) async fn read_file(&self, digest: &Digest, size: u64) -> Result<Bytes, HttpError> {
+        content::Content { digest: *digest, size, inline: false, media_type: "", hot: false }.read(self).await
+    }
+
     /// Waits until local state is as new as this call. Without a quorum, the result is [`Freshness::Stale`], and local
     /// state can still be read.
     pub(crate) async fn catch_up(&self) -> Result<Freshness, HttpError> {
         Freshness::catch_up(&self.consensus).await
+    }
+
+    /// Checks that a manifest may be sent to a client.
+    ///
+    /// # Errors
+    /// 403 with the reason if it is blocked.
+    pub(crate) fn check_not_blocked(&self, digest: &Digest) -> Result<(), HttpError> {
+        let registry = self.consensus.registry();
+        let Some(name) = registry.blocked_by(digest)? else { return Ok(()) };
+        let blocks = self.in_force.blocks(registry).unwrap_or_default();
+        let reason = blocks.iter().find(|block| block.name == name.name()).map_or("", |block| &block.reason);
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, format!("this image is blocked ({name}): {reason}")))
     }
 
     /// Looks something up by digest. If local state has it, that is enough, because a removal is only acknowledged once

@@ -7,6 +7,7 @@ mod container;
 mod image;
 mod repositories;
 mod rules;
+mod running;
 
 use std::fmt::Display;
 use std::sync::LazyLock;
@@ -77,6 +78,7 @@ pub(crate) fn configure(routes: &mut web::ServiceConfig) {
         .wrap(Compress::default())
         .route("/cluster", web::get().to(cluster::show))
         .route("/rules", web::get().to(rules::show))
+        .route("/running", web::get().to(running::show))
         .route("/audit", web::get().to(audit::show))
         .route("/static/{file}", web::get().to(file))
         .route("/repositories/{repository:.+}", web::get().to(repository));
@@ -160,7 +162,13 @@ impl Page<'_> {
 
 /// Links to the pages that this client may see.
 fn navigation(client: &Client, title: &str) -> Markup {
-    let pages = [("/", "Repositories"), ("/ui/cluster", "Cluster"), ("/ui/rules", "Rules"), ("/ui/audit", "Audit log")];
+    let pages = [
+        ("/", "Repositories"),
+        ("/ui/cluster", "Cluster"),
+        ("/ui/running", "Running"),
+        ("/ui/rules", "Rules"),
+        ("/ui/audit", "Audit log"),
+    ];
     let shown = if client.may(Permission::Audit, None) { pages.len() } else { 1 };
     html! {
         nav {

@@ -201,7 +201,8 @@ pub(super) async fn verdict(admission: &Arc<Admission>, namespace: &str, image: 
     let asked = [("image", image), ("namespace", namespace)];
     let address = form_urlencoded::Serializer::new(String::new()).extend_pairs(asked).finish();
     Ok(html! {
-        @if explanation.policies.is_empty() && explanation.refusal.is_none() { "No policy covers the namespace " (namespace) }
+        @if explanation.blocked.is_some() { "Blocked: it may be neither pulled nor run" }
+        @else if explanation.policies.is_empty() && explanation.refusal.is_none() { "No policy covers the namespace " (namespace) }
         @else if explanation.allowed { "May run in the namespace " (namespace) }
         @else { "May not run in the namespace " (namespace) }
         " (" a href={ "/ui/rules?" (address) } { "explain" } ")"
@@ -232,8 +233,13 @@ fn reasons(explanation: &Explanation, host: &str) -> Markup {
             @if let Some(reason) = &explanation.refusal { " " (reason) "." }
             @if explanation.stale { " There is no quorum, so this may be out of date." }
             ul {
+                @if let Some(blocked) = &explanation.blocked { li { (capitalized(blocked)) } }
                 @for (policy, finding) in findings { li { (capitalized(&finding.reason)) " (policy " (policy) ")" } }
                 @if !matching.is_empty() { li { "Matching rules: " (matching.join(", ")) } }
+                @for demand in &explanation.demands { @for signature in &demand.signatures { li {
+                    (capitalized(&signature.summary)) ": "
+                    @match &signature.objection { Some(reason) => { "no " (demand.demand) ", because " (reason) }, None => "it counts" }
+                } } }
                 @if let Some(image) = explanation.runs_as.as_ref().filter(|_| explanation.allowed) {
                     li { "It runs as " code { (image) } }
                 }

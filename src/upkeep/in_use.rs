@@ -15,6 +15,8 @@ use crate::documents::images::ImageRules;
 pub(crate) struct InUse {
     tags: HashSet<(RepositoryName, Tag)>,
     digests: HashSet<(RepositoryName, Digest)>,
+    /// The repositories of signers. The images that their signatures belong to are elsewhere.
+    signatures: HashSet<RepositoryName>,
 }
 
 impl InUse {
@@ -32,6 +34,10 @@ impl InUse {
             }
         }
         used
+    }
+
+    pub(super) fn holds_signatures(&self, repository: &RepositoryName) -> bool {
+        self.signatures.contains(repository)
     }
 
     pub(super) fn has_tag(&self, repository: &RepositoryName, tag: &Tag) -> bool {
@@ -62,11 +68,14 @@ impl Upkeep {
     /// # Errors
     /// The API server does not say what runs, so nothing may be deleted.
     pub(crate) async fn in_use(&self) -> Result<InUse, CollectError> {
-        let Some(installation) = &self.own.installation else { return Ok(InUse::default()) };
+        let (documents, registry) = (self.documents().clone(), self.blobs.consensus().registry().clone());
+        let signers = blocking(move || documents.signers(&registry)).await??;
+        let signatures = signers.iter().filter_map(|signer| signer.repository.clone()).collect();
+        let Some(installation) = &self.own.installation else { return Ok(InUse { signatures, ..InUse::default() }) };
         let references = installation.images().await.map_err(CollectError::Kubernetes)?;
         let (documents, registry) = (self.documents().clone(), self.blobs.consensus().registry().clone());
         let rules = blocking(move || documents.settings(&registry).map(|settings| ImageRules::of(&settings))).await??;
-        Ok(InUse::of(references, &rules))
+        Ok(InUse { signatures, ..InUse::of(references, &rules) })
     }
 }
 

@@ -221,7 +221,7 @@ impl Upkeep {
         // The oldest of the newest tags is on top.
         let mut newest = BinaryHeap::new();
         self.each_tag(repository, |tag| {
-            if self.is_companion(repository, &tag.tag)? {
+            if self.is_companion(repository, &tag.tag, in_use)? {
                 return Ok(());
             }
             newest.push(Reverse(position(&tag)));
@@ -236,7 +236,8 @@ impl Upkeep {
         self.each_tag(repository, |tag| {
             let age = Duration::from_millis(now_ms.saturating_sub(tag.moved_ms));
             let runs = in_use.has_tag(repository, &tag.tag) || in_use.has_digest(repository, &tag.digest);
-            if runs || self.is_companion(repository, &tag.tag)? {
+            let is_evidence = self.blobs.consensus().registry().blocked_by(&tag.digest)?.is_some();
+            if runs || is_evidence || self.is_companion(repository, &tag.tag, in_use)? {
                 return Ok(());
             }
             let is_newest = oldest_kept.as_ref().is_some_and(|oldest| position(&tag) >= *oldest);
@@ -250,9 +251,10 @@ impl Upkeep {
     }
 
     /// Whether a tag belongs to an image of its repository, as signatures do. Then it is kept as long as that image.
-    fn is_companion(&self, repository: &RepositoryName, tag: &Tag) -> Result<bool, StorageError> {
-        let registry = self.blobs.consensus().registry();
-        companion_of(tag).map_or(Ok(false), |digest| Ok(registry.manifest(repository, &digest)?.is_some()))
+    fn is_companion(&self, repository: &RepositoryName, tag: &Tag, in_use: &InUse) -> Result<bool, StorageError> {
+        let Some(subject) = tag.companion_of() else { return Ok(false) };
+        Ok(in_use.holds_signatures(repository)
+            || self.blobs.consensus().registry().manifest(repository, &subject)?.is_some())
     }
 
     /// Whether a rule keeps a manifest because it, or one of the children of an index, was pulled recently. Putting or
@@ -296,7 +298,12 @@ impl Upkeep {
                 Some(kept) => self.was_pulled(repository, kept, &untagged.digest, untagged.since_ms)?,
                 None => false,
             };
-            if !is_kept && !in_use.has_digest(repository, &untagged.digest) {
+            let is_signature = in_use.holds_signatures(repository)
+                && consensus
+                    .registry()
+                    .manifest(repository, &untagged.digest)?
+                    .is_some_and(|record| record.subject.is_some());
+            if !is_kept && !is_signature && !in_use.has_digest(repository, &untagged.digest) {
                 found.push(untagged);
             }
         }
@@ -370,14 +377,6 @@ fn position(tag: &ExpiredTag) -> (u64, u64, Tag) {
     (tag.moved_ms, tag.revision, tag.tag.clone())
 }
 
-/// The manifest to which a tag belongs, if it follows the convention for signatures and other companions of an image:
-/// `sha256-<hex>`, perhaps with a suffix such as `.sig`. Such a tag is needed as long as the manifest is there.
-fn companion_of(tag: &Tag) -> Option<Digest> {
-    let (algorithm, rest) = tag.as_str().split_once('-')?;
-    let encoded = rest.split_once('.').map_or(rest, |(encoded, _)| encoded);
-    format!("{algorithm}:{encoded}").parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -397,7 +396,7 @@ mod tests {
     #[test]
     fn signatures_belong_to_their_image() {
         let hex = "ab".repeat(32);
-        let companion = |tag: &str| companion_of(&tag.parse().expect("a tag")).map(|digest| digest.to_string());
+        let companion = |tag: &str| tag.parse::<Tag>().expect("a tag").companion_of().map(|digest| digest.to_string());
         let digest = Some(format!("sha256:{hex}"));
         assert_eq!(companion(&format!("sha256-{hex}.sig")), digest);
         assert_eq!(companion(&format!("sha256-{hex}")), digest);

@@ -70,7 +70,10 @@ impl Turn {
                 let size = file.writer.len();
                 blobs.make_room(repository, &digest, size).await?;
                 // Apply decides this again. Here, it saves copying the bytes.
-                if let Some(refusal) = consensus.registry().over_quota(&consensus.rules(), repository, &digest, size)? {
+                let (registry, rules) = (consensus.registry(), consensus.rules());
+                if let Some(refusal) = registry.over_quota(&rules, repository, &digest, size)?
+                    && !registry.has_room_for_signature(&rules, repository, size)?
+                {
                     return Err(UploadError::Refused(refusal));
                 }
                 let (actual, sums) = file.writer.digests(digest.algorithm()).await?;

@@ -65,8 +65,8 @@ impl Fetcher {
         if cached.upstream.min_age.is_zero() {
             return Ok(());
         }
-        // They have no date, and their image was old enough. A tag must not move to one, though.
-        if matches!(reference, Reference::Digest(_)) && self.is_statement(cached, digest, manifest).await? {
+        // They have no date, and their image was old enough.
+        if self.is_statement(cached, reference, digest, manifest).await? {
             return Ok(());
         }
         let mut dated = Dated::deserialize(manifest).unwrap_or_default();

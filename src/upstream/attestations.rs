@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::running::RunningOnce;
 use super::stored::digest_in;
 use super::{Cached, Fetcher, RETRY_EVERY};
+use crate::oci::extract::Reference;
 use crate::remote::RemoteError;
 
 /// How long the attestations of an image count as complete. A quota may have evicted them since.
@@ -46,6 +47,7 @@ impl Default for Attestations {
 
 impl Fetcher {
     /// Begins to fetch the attestations for a manifest that a client pulls: for an index, those of the platforms that are here.
+    /// If there are signers, also fetches its signatures.
     pub(super) fn fetch_attestations(&self, cached: &Cached, pulled: Digest) {
         let key = (cached.repository.clone(), pulled);
         if self.0.attestations.due.get(&key).is_some_and(|due| due > Instant::now()) {
@@ -67,7 +69,11 @@ impl Fetcher {
         let registry = self.0.oci.consensus.registry();
         let is_index =
             registry.manifest(&cached.repository, &pulled)?.is_some_and(|record| !record.manifests.is_empty());
-        let mut result = Ok(());
+        // cosign signs the index, not its platforms.
+        let mut result = match self.wants_signatures()? && !registry.is_in_index(&cached.repository, &pulled)? {
+            true => self.signatures_of(cached, pulled).await,
+            false => Ok(()),
+        };
         for index in if is_index { vec![pulled] } else { self.naming(cached, pulled).await? } {
             let listed = attestations_in(&self.document(cached, &index).await?);
             for (attestation, image) in listed.into_iter().take(FETCHED_MAX) {
@@ -91,22 +97,19 @@ impl Fetcher {
     }
 
     async fn fetch_whole(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
-        let consensus = &self.0.oci.consensus;
-        self.keep_manifest(cached, &digest.to_string()).await?;
-        // Another node may have stored it.
-        let _ = consensus.read_barrier().await;
-        let record = consensus.registry().manifest(&cached.repository, &digest)?;
-        let record = record.ok_or_else(|| RemoteError::unavailable(format!("{digest} was not kept")))?;
+        let (_, record) = self.kept(cached, &Reference::Digest(digest)).await?;
         for blob in record.blobs.into_iter().take(FETCHED_MAX) {
-            self.arrival(cached, blob, false)?.end().await?;
+            self.keep_blob(cached, blob).await?;
         }
         Ok(())
     }
 
-    /// Whether a manifest is only an attestation or a signature of an image that is here.
+    /// Whether a manifest is only an attestation or a signature of an image that is here. The tag of an image must not move
+    /// to one.
     pub(super) async fn is_statement(
         &self,
         cached: &Cached,
+        reference: &Reference,
         digest: Digest,
         manifest: &Value,
     ) -> Result<bool, RemoteError> {
@@ -120,12 +123,16 @@ impl Fetcher {
         }
         // Another node may have stored the image a moment ago.
         let _ = self.0.oci.consensus.read_barrier().await;
-        if let Some(subject) = digest_in(&manifest["subject"]["digest"])
+        let subject = match reference {
+            Reference::Tag(tag) => tag.companion_of(),
+            Reference::Digest(_) => digest_in(&manifest["subject"]["digest"]),
+        };
+        if let Some(subject) = subject
             && self.0.oci.consensus.registry().manifest(&cached.repository, &subject)?.is_some()
         {
             return Ok(true);
         }
-        Ok(!self.naming(cached, digest).await?.is_empty())
+        Ok(matches!(reference, Reference::Digest(_)) && !self.naming(cached, digest).await?.is_empty())
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Answer, Command, Outcome, RepositoryName, Tag, TagRecord, actor};
+use flotilla_raft::{Answer, Command, Outcome, RepositoryName, actor};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -90,7 +90,8 @@ impl Fetcher {
                 if !is_known {
                     *full = Some((quota.repositories.clone(), Instant::now()));
                 }
-                return Ok(false);
+                // Apply decides whether it is part of one.
+                return registry.has_room_for_signature(&rules, &cached.repository, size);
             }
         }
         Ok(true)
@@ -153,16 +154,18 @@ impl Fetcher {
         Ok(blobs.into_values().fold(0, u64::saturating_add))
     }
 
-    /// Adds the images with an immutable tag or one that somebody set here, and those of each platform.
+    /// Adds the images with an immutable tag or one that somebody set here, those of each platform, and the signatures of
+    /// images that are here.
     fn keep_tagged(&self, repository: &RepositoryName, kept: &mut Images) -> Result<(), StorageError> {
         let (registry, rules) = (self.0.oci.consensus.registry(), self.0.oci.consensus.rules());
         let mut last = None;
         loop {
             let page = registry.tag_records(repository, last.as_ref(), PAGE)?;
-            let is_kept = |(tag, record): &&(Tag, TagRecord)| {
-                !record.actor.starts_with(UPSTREAM_ACTOR) || rules.immutable(repository, tag).is_some()
-            };
-            for (_, record) in page.iter().filter(is_kept) {
+            for (tag, record) in &page {
+                let is_set = !record.actor.starts_with(UPSTREAM_ACTOR) || rules.immutable(repository, tag).is_some();
+                if !is_set && !self.is_here(repository, tag.companion_of())? {
+                    continue;
+                }
                 let image = registry.manifest(repository, &record.digest)?;
                 let children = image.map(|record| record.manifests).unwrap_or_default();
                 kept.extend(children.into_iter().chain([record.digest]).map(|digest| (repository.clone(), digest)));
@@ -172,6 +175,12 @@ impl Fetcher {
                 return Ok(());
             }
         }
+    }
+
+    /// Whether the image is here that something is attached to. Then that stays: it is evicted after the image.
+    fn is_here(&self, repository: &RepositoryName, subject: Option<Digest>) -> Result<bool, StorageError> {
+        let registry = self.0.oci.consensus.registry();
+        subject.map_or(Ok(false), |subject| Ok(registry.manifest(repository, &subject)?.is_some()))
     }
 
     /// Calls `each` for every fetched image that can be deleted. A client that uses an index also uses its images, so
@@ -195,8 +204,8 @@ impl Fetcher {
                     let latest = indexes.entry((repository.clone(), *child)).or_default();
                     *latest = used_ms.max(*latest);
                 }
-                let is_kept = |digest: &Digest| kept.contains(&(repository.clone(), *digest));
-                if is_kept(digest) || record.subject.as_ref().is_some_and(is_kept) || record.blobs.contains(needed) {
+                let is_kept = kept.contains(&(repository.clone(), *digest)) || record.blobs.contains(needed);
+                if is_kept || self.is_here(repository, record.subject)? || registry.blocked_by(digest)?.is_some() {
                     continue;
                 }
                 // Somebody may have pushed it before the repository belonged to an upstream.

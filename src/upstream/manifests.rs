@@ -5,7 +5,7 @@ use std::time::{Instant, SystemTime};
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError as _};
-use flotilla_raft::{Condition, RepositoryName, Tag, actor};
+use flotilla_raft::{Condition, ManifestRecord, RepositoryName, Tag, actor};
 use flotilla_storage::{Algorithm, Digest};
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
@@ -25,12 +25,15 @@ const COMPARED_MAX: usize = 100_000;
 /// The most manifests that are looked up at a time.
 const ASKED_MAX: usize = 2000;
 
-/// The result of looking for a manifest at the upstream. It is in the repository afterwards, unless `unkept` is set.
+/// The result of looking for a manifest at the upstream. It is in the repository afterwards, unless `unkept` or `blocked` is set.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Fetched {
     /// Why a tag may be out of date.
     pub(super) warning: Option<String>,
     pub(super) unkept: Option<Unkept>,
+    /// The digest of the manifest, if it is blocked and not here.
+    #[serde(default)]
+    pub(super) blocked: Option<Digest>,
     /// Whether the upstream has a new version that this cluster refuses.
     #[serde(default)]
     pub(super) is_refused: bool,
@@ -43,14 +46,20 @@ impl Fetched {
     /// A tag that could not be compared with the one of the upstream.
     fn stale(reason: &RemoteError) -> Self {
         let warning = Some(format!("{reason}; this tag may be out of date"));
-        Self { warning, unkept: None, is_refused: reason.is_conflict(), is_of_node: reason.fault() == Fault::Node }
+        Self {
+            warning,
+            unkept: None,
+            blocked: None,
+            is_refused: reason.is_conflict(),
+            is_of_node: reason.fault() == Fault::Node,
+        }
     }
 }
 
 /// A manifest that could not be stored.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Unkept {
-    digest: Digest,
+    pub(super) digest: Digest,
     media_type: String,
     body: String,
 }
@@ -94,6 +103,7 @@ struct Compared {
     at: Instant,
     warning: Option<String>,
     is_refused: bool,
+    blocked: Option<Digest>,
 }
 
 impl Fetcher {
@@ -111,14 +121,25 @@ impl Fetcher {
         }
         match &reference {
             Reference::Digest(_) if current.is_some() => return Ok(Fetched::default()),
-            Reference::Tag(tag) if current.is_some() => {
+            Reference::Digest(digest) if registry.blocked_by(digest)?.is_some() => {
+                return Ok(Fetched { blocked: Some(*digest), ..Fetched::default() });
+            }
+            Reference::Digest(_) => {}
+            Reference::Tag(tag) => {
                 let known = self.0.manifests.compared.get(&(cached.repository.clone(), tag.clone()));
                 let lasts = |known: &Compared| known.warning.as_ref().map_or(fresh_for, |_| fresh_for.min(RETRY_EVERY));
-                if let Some(known) = known.filter(|known| known.at.elapsed() < lasts(known)) {
-                    return Ok(Fetched { warning: known.warning, is_refused: known.is_refused, ..Fetched::default() });
+                if let Some(Compared { warning, is_refused, blocked, .. }) =
+                    known.filter(|known| known.at.elapsed() < lasts(known))
+                {
+                    let still_holds = match blocked {
+                        Some(digest) => current.is_none() && registry.blocked_by(&digest)?.is_some(),
+                        None => current.is_some(),
+                    };
+                    if still_holds {
+                        return Ok(Fetched { warning, is_refused, blocked, ..Fetched::default() });
+                    }
                 }
             }
-            _ => {}
         }
         let (fetcher, asked, of) = (self.clone(), reference.clone(), cached.clone());
         let found =
@@ -133,10 +154,33 @@ impl Fetcher {
 
     /// As [`Fetcher::manifest`], for a manifest that is of no use unless it is stored.
     pub(super) async fn keep_manifest(&self, cached: &Cached, digest: &str) -> Result<(), RemoteError> {
-        match self.manifest(cached, digest).await?.unkept {
-            Some(_) => Err(RemoteError::unavailable(format!("there is no room or no quorum to store {digest}"))),
-            None => Ok(()),
+        match self.manifest(cached, digest).await? {
+            Fetched { unkept: Some(_), .. } => {
+                Err(RemoteError::unavailable(format!("there is no room or no quorum to store {digest}")))
+            }
+            Fetched { blocked: Some(_), .. } => {
+                Err(RemoteError::new(StatusCode::FORBIDDEN, format!("{digest} is blocked")))
+            }
+            _ => Ok(()),
         }
+    }
+
+    /// As [`Fetcher::keep_manifest`]. Returns its digest and its record.
+    pub(super) async fn kept(
+        &self,
+        cached: &Cached,
+        reference: &Reference,
+    ) -> Result<(Digest, ManifestRecord), RemoteError> {
+        let consensus = &self.0.oci.consensus;
+        self.keep_manifest(cached, &reference.to_string()).await?;
+        // Another node may have stored it.
+        let _ = consensus.read_barrier().await;
+        let digest = match reference {
+            Reference::Tag(tag) => consensus.registry().tag(&cached.repository, tag)?.map(|record| record.digest),
+            Reference::Digest(digest) => Some(*digest),
+        };
+        let record = digest.map(|digest| consensus.registry().manifest(&cached.repository, &digest)).transpose()?;
+        digest.zip(record.flatten()).ok_or_else(|| RemoteError::unavailable(format!("{reference} was not kept")))
     }
 
     /// Forgets that tags of a repository are up to date, because the upstream did not send a blob: their last complete version
@@ -167,7 +211,7 @@ impl Fetcher {
         let found = found?;
         if let Reference::Tag(tag) = reference {
             let (warning, is_refused) = (found.warning.clone(), found.is_refused);
-            let compared = Compared { at: Instant::now(), warning, is_refused };
+            let compared = Compared { at: Instant::now(), warning, is_refused, blocked: found.blocked };
             self.0.manifests.compared.insert((cached.repository.clone(), tag.clone()), compared);
         }
         Ok(found)
@@ -240,6 +284,12 @@ impl Fetcher {
         let Some(RemoteManifest { digest, media_type, body }) = self.read_new(cached, reference, current).await? else {
             return Ok(Fetched::default());
         };
+        if self.0.oci.consensus.registry().blocked_by(&digest)?.is_some() {
+            return match current {
+                Some(_) => Err(RemoteError::new(StatusCode::CONFLICT, "its new version is blocked")),
+                None => Ok(Fetched { blocked: Some(digest), ..Fetched::default() }),
+            };
+        }
         let wrong = |reason: &str| {
             RemoteError::invalid(format!("{} sent a manifest that {reason}", cached.upstream.registry()))
         };

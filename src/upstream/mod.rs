@@ -17,7 +17,9 @@ mod manifests;
 mod pull;
 mod running;
 pub(crate) mod serve;
+mod signatures;
 mod stored;
+mod whole;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,6 +44,7 @@ use eviction::Full;
 use lists::Lists;
 use manifests::Manifests;
 pub(crate) use pull::serve;
+use signatures::FetchedSignatures;
 
 /// How long clients wait for the upstream if there is a copy that they can have.
 const COMPARED_WITHIN: Duration = Duration::from_secs(3);
@@ -75,6 +78,7 @@ struct FetcherInner {
     observed: Observed,
     lists: Lists,
     attestations: Attestations,
+    signatures: FetchedSignatures,
     manifests: Manifests,
     /// The blobs that are on their way. By their repository, too: a client may only see what it could pull there.
     blobs: Mutex<HashMap<(RepositoryName, Digest), Arrival>>,
@@ -112,6 +116,7 @@ impl Fetcher {
             observed: Observed::default(),
             lists: Lists::default(),
             attestations: Attestations::default(),
+            signatures: FetchedSignatures::default(),
             manifests: Manifests::default(),
             blobs: Mutex::default(),
         }))
@@ -132,12 +137,23 @@ impl Fetcher {
         self.0.upstreams.all(self.0.oci.consensus.registry()).is_ok_and(|upstreams| !upstreams.is_empty())
     }
 
-    /// Fetches a manifest that is not here yet, if its repository has an upstream.
-    pub(crate) async fn look_up(&self, repository: &RepositoryName, reference: &str) {
-        let Ok(Some(cached)) = self.cached(repository) else { return };
-        if let Err(problem) = self.manifest(&cached, reference).await {
-            tracing::debug!(%problem, %repository, reference, "cannot fetch an image for a decision");
-        }
+    /// Fetches a manifest that is not here yet, if its repository has an upstream. Returns its digest if it is not
+    /// fetched because it is blocked.
+    ///
+    /// # Errors
+    /// Those of the upstream.
+    pub(crate) async fn look_up(
+        &self,
+        repository: &RepositoryName,
+        reference: &str,
+    ) -> Result<Option<Digest>, RemoteError> {
+        let Some(cached) = self.cached(repository)? else { return Ok(None) };
+        Ok(self.manifest(&cached, reference).await?.blocked)
+    }
+
+    /// Whether a repository holds the images of an upstream.
+    pub(crate) fn is_cached(&self, repository: &RepositoryName) -> Result<bool, StorageError> {
+        Ok(self.cached(repository)?.is_some())
     }
 
     /// Checks that clients may push to a repository, or point its tags at other images.

@@ -81,6 +81,9 @@ impl CachedPull {
         let (Self { fetcher, cached, .. }, mut evicted) = (self, 0);
         loop {
             let found = fetcher.manifest(cached, reference).await?;
+            if let Some(digest) = found.blocked.or(found.unkept.as_ref().map(|unkept| unkept.digest)) {
+                fetcher.0.oci.check_not_blocked(&digest)?;
+            }
             if let Some(unkept) = found.unkept {
                 return Ok(unkept.into_response());
             }
@@ -107,6 +110,8 @@ impl CachedPull {
     /// Begins the response before the client gives up, even if the download has not begun. After that, an error can only
     /// break the connection.
     async fn blob_in_time(self, digest: Digest) -> Result<HttpResponse, HttpError> {
+        // Some registries send manifests as blobs, too.
+        self.fetcher.0.oci.check_not_blocked(&digest)?;
         let is_whole = header(&self.request, RANGE).is_none_or(|range| range == "bytes=0-");
         if self.request.method() != Method::GET || !is_whole {
             return self.blob(digest).await;

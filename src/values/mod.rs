@@ -11,6 +11,7 @@ pub(crate) mod password;
 pub(crate) mod path;
 pub(crate) mod patterns;
 pub(crate) mod pem;
+pub(crate) mod public_key;
 pub(crate) mod registry_host;
 pub(crate) mod size;
 pub(crate) mod syntax;

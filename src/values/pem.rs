@@ -60,6 +60,12 @@ pub(crate) enum InvalidPem {
     NoKey,
     #[error("this is a certificate, but its private key is needed")]
     CertificateInstead,
+    #[error("there is no public key, which begins with -----BEGIN PUBLIC KEY-----")]
+    NoPublicKey,
+    #[error("this contains a private key, which must stay secret: use the public key, such as cosign.pub")]
+    PrivateInstead,
+    #[error("there are several public keys, but only one may be here")]
+    SeveralKeys,
     #[error("the private key is encrypted: `openssl pkey -in OLD -out NEW` writes it without a password")]
     Encrypted,
 }
@@ -134,6 +140,20 @@ impl Pem {
             }
             true if self.blocks.iter().any(|block| block.label == "PKCS7") => Err(InvalidPem::Pkcs7),
             true => Err(InvalidPem::NoCertificate),
+        }
+    }
+
+    /// The only public key, as a SubjectPublicKeyInfo in DER format.
+    ///
+    /// # Errors
+    /// There is none or more than one, it is damaged, or there is a private key.
+    pub(crate) fn public_key(&self) -> Result<Vec<u8>, InvalidPem> {
+        let mut found = self.blocks.iter().filter(|block| block.label == "PUBLIC KEY");
+        match (found.next(), found.next()) {
+            _ if self.has_key() => Err(InvalidPem::PrivateInstead),
+            (Some(only), None) => only.decoded(),
+            (Some(_), Some(_)) => Err(InvalidPem::SeveralKeys),
+            (None, _) => Err(InvalidPem::NoPublicKey),
         }
     }
 

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
-use chaos_tests::client::{Client, Method, Reply};
+use chaos_tests::client::{Client, Method, Reply, Way};
 use chaos_tests::cluster::{Cluster, Options};
 pub(crate) use chaos_tests::fixture::{SOON, add, each, flotilla, push_small};
+use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::raw::{Connection, Head};
+use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::OnceCell;
 
@@ -62,6 +64,39 @@ pub(crate) fn on_cluster_with(options: Options, test: impl AsyncFnOnce(&Cluster)
         let result = test(&cluster).await;
         cluster.judged(result)
     })
+}
+
+/// Runs a command at any of the nodes: whether it succeeded, and what it said.
+pub(crate) async fn command(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String)> {
+    flotilla(&[arguments, &["--url", &cluster.urls().join(",")]].concat()).await
+}
+
+/// Runs a command that must succeed, and returns what it said.
+pub(crate) async fn succeeds(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+    let (done, said) = command(cluster, arguments).await?;
+    ensure!(done, "{arguments:?}: {said}");
+    Ok(said)
+}
+
+/// Pushes an index with a new image for each architecture. Returns its digest, and those of the images.
+pub(crate) async fn push_index(
+    client: &Client,
+    repository: &str,
+    tag: &str,
+    architectures: &[&str],
+) -> Result<(String, Vec<String>)> {
+    let (mut entries, mut images) = (Vec::new(), Vec::new());
+    for architecture in architectures {
+        let image = Image::random(&mut rand::rng(), &[20_000]);
+        client.push(repository, &image.digest, &image, Way::Put).await?;
+        let mut entry = descriptor(OCI_MANIFEST, &image.manifest);
+        entry["platform"] = json!({"os": "linux", "architecture": architecture});
+        entries.push(entry);
+        images.push(image.digest);
+    }
+    let index = Bytes::from(json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}).to_string());
+    client.put_manifest(repository, tag, OCI_INDEX, index.clone()).await?.expect(&[201])?;
+    Ok((sha256(&index), images))
 }
 
 /// Sends a request and wants one of the statuses; the reply.

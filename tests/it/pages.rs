@@ -161,7 +161,7 @@ fn pages_only_show_what_a_user_may_pull() -> Result<()> {
         let shown = page(&writer, "/ui/repositories/team/app?image=spy", 200).await?;
         ensure!(!shown.contains("s390x"), "{shown}");
         ensure!(page(root, "/", 200).await?.contains("secret/app"));
-        for hidden in ["/ui/rules", "/ui/audit"] {
+        for hidden in ["/ui/rules", "/ui/running", "/ui/audit"] {
             page(&reader, hidden, 403).await?;
         }
         let rules = page(root, "/ui/rules?who=user:reader&may=pull&repository=secret/app", 200).await?;

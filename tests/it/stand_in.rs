@@ -73,9 +73,17 @@ impl Drop for Proxy {
 
 /// Runs a test with a registry, a proxy before it, and a single empty node.
 pub(crate) fn on_registries(test: impl AsyncFnOnce(&Cluster, &Proxy, &Cluster) -> Result<()>) -> Result<()> {
+    on_registries_with(Options { nodes: 1, ..Options::default() }, test)
+}
+
+/// Runs a test with a registry, a proxy before it, and an empty cluster with these options.
+pub(crate) fn on_registries_with(
+    options: Options,
+    test: impl AsyncFnOnce(&Cluster, &Proxy, &Cluster) -> Result<()>,
+) -> Result<()> {
     RUNTIME.block_on(async {
         let origin = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
-        let target = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
+        let target = Cluster::start(options).await?;
         let proxy = Proxy::start(&origin.node(0).url)?;
         let result = test(&origin, &proxy, &target).await;
         origin.judged(target.judged(result))

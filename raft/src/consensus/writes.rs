@@ -138,12 +138,17 @@ impl Consensus {
 
     /// Waits up to two seconds until every reachable member has applied an index. After a delete, no node may still
     /// find the content, and a lookup by digest that succeeds locally asks no other node. The same is true for
-    /// permissions.
-    pub async fn wait_applied_everywhere(&self, index: u64) {
+    /// permissions. Returns the names of the members that did not confirm it.
+    pub async fn wait_applied_everywhere(&self, index: u64) -> Vec<String> {
         let members = self.members();
-        let others = members.iter().filter(|member| member.id != self.node_id() && self.reachable(member.id));
         let limit_ms = APPLIED_EVERYWHERE_LIMIT.as_millis() as u64;
-        let asked = others.map(|member| async move {
+        let asked = members.iter().map(|member| async move {
+            if member.id == self.node_id() {
+                return self.wait_applied(index, APPLIED_EVERYWHERE_LIMIT).await;
+            }
+            if !self.reachable(member.id) {
+                return false;
+            }
             let request = (index, limit_ms);
             let reply = self
                 .inner
@@ -163,7 +168,10 @@ impl Consensus {
                     "a node did not apply a change in time"
                 );
             }
+            matches!(reply, Ok(true))
         });
-        futures::join!(futures::future::join_all(asked), self.wait_applied(index, APPLIED_EVERYWHERE_LIMIT));
+        let confirmed = futures::future::join_all(asked).await;
+        let silent = members.iter().zip(confirmed).filter(|(_, has_confirmed)| !has_confirmed);
+        silent.map(|(member, _)| member.record.name.clone()).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Documents, with their earlier versions.
 
-use flotilla_storage::StorageError;
+use flotilla_storage::{Digest, StorageError};
 
 use super::Registry;
 use crate::names::DocumentName;
@@ -14,6 +14,22 @@ impl Registry {
     /// Damaged data.
     pub fn kind_revision(&self, kind: &str) -> Result<u64, StorageError> {
         Ok(self.row(&keys::kind_revision(kind))?.unwrap_or(0))
+    }
+
+    /// A block that stops a manifest; `None` if it is not blocked.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn blocked_by(&self, digest: &Digest) -> Result<Option<DocumentName>, StorageError> {
+        Ok(self.blocks_of(digest)?.into_iter().next())
+    }
+
+    /// All blocks that stop a manifest.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn blocks_of(&self, digest: &Digest) -> Result<Vec<DocumentName>, StorageError> {
+        Ok(self.row(&keys::blocked(digest))?.unwrap_or_default())
     }
 
     /// The names of all documents in byte order, including deleted ones whose history is kept.

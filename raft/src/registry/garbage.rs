@@ -112,6 +112,7 @@ impl Registry {
             let due_ms = rules.untagged_due_ms(repository, since_ms);
             if let Some(due_ms) = due_ms
                 && self.is_untagged(repository, &digest, &record)?
+                && self.blocked_by(&digest)?.is_none()
             {
                 found.push(Untagged { digest, since_ms, due_ms });
             }
@@ -137,8 +138,7 @@ impl Registry {
         record: &ManifestRecord,
     ) -> Result<bool, StorageError> {
         let is_tagged = !self.tags_of(repository, digest, None, 1)?.is_empty();
-        let parents: Parents = self.row(&keys::child(repository, digest))?.unwrap_or_default();
-        let is_child = parents.present > 0;
+        let is_child = self.is_in_index(repository, digest)?;
         let lives_with_subject = match &record.subject {
             Some(subject) => self.store.get(&keys::manifest(repository, subject))?.is_some(),
             None => false,
@@ -221,7 +221,9 @@ impl Registry {
                     return Ok(found);
                 }
                 let named_by = match &place.link {
-                    Some(link) if link.uses > 0 => self.naming(&place.repository, digest, limit)?,
+                    Some(link) if link.uses > 0 => {
+                        self.manifests_where(&place.repository, limit, |record| record.named().contains(digest))?
+                    }
                     _ => Vec::new(),
                 };
                 found.places.push(Holding { named_by, ..place });
@@ -232,8 +234,37 @@ impl Registry {
         }
     }
 
-    /// Up to `limit` manifests of the repository that name a digest.
-    fn naming(&self, repository: &RepositoryName, digest: &Digest, limit: usize) -> Result<Vec<Digest>, StorageError> {
+    /// Whether an index of the repository lists a manifest.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn is_in_index(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+        Ok(self.row::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0))
+    }
+
+    /// Up to `limit` indexes of the repository that list a manifest. If there is one, this walks the repository.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn indexes_with(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        limit: usize,
+    ) -> Result<Vec<Digest>, StorageError> {
+        match self.is_in_index(repository, digest)? {
+            true => self.manifests_where(repository, limit, |record| record.manifests.contains(digest)),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    /// Up to `limit` manifests of the repository that meet a condition.
+    fn manifests_where(
+        &self,
+        repository: &RepositoryName,
+        limit: usize,
+        is_wanted: impl Fn(&ManifestRecord) -> bool,
+    ) -> Result<Vec<Digest>, StorageError> {
         let prefix = keys::manifests(repository);
         let mut naming = Vec::new();
         self.each_row(&prefix, |key, value| {
@@ -241,7 +272,7 @@ impl Registry {
                 return Ok(());
             }
             let Some(record) = self.scanned::<ManifestRecord>(key, value)? else { return Ok(()) };
-            if record.named().contains(digest) {
+            if is_wanted(&record) {
                 let manifest = Digest::from_key(&key[prefix.len()..]);
                 naming.push(manifest.ok_or_else(|| StorageError::Corrupt { what: "key of a manifest".into() })?);
             }

@@ -74,8 +74,21 @@ impl Registry {
         digest: &Digest,
         size: u64,
     ) -> Result<Option<Refusal>, StorageError> {
-        let refusal = exceeded(rules, repository, size, |key| self.row(key), |key| self.row(key))?;
+        let refusal = exceeded(rules, repository, size, false, |key| self.row(key), |key| self.row(key))?;
         Ok(if refusal.is_some() && self.link(repository, digest)?.is_some() { None } else { refusal })
+    }
+
+    /// Whether a repository may hold a part of a signature with this size in bytes, as far as this node knows.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn has_room_for_signature(
+        &self,
+        rules: &Rules,
+        repository: &RepositoryName,
+        size: u64,
+    ) -> Result<bool, StorageError> {
+        Ok(exceeded(rules, repository, size, true, |key| self.row(key), |key| self.row(key))?.is_none())
     }
 
     /// The size of what a quota covers, in bytes. `repository` is one of these.

@@ -1,6 +1,6 @@
 //! Reads the whole state of a stopped node.
 
-use flotilla_storage::{Keyspace, StorageError};
+use flotilla_storage::{Digest, Keyspace, StorageError};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
@@ -111,6 +111,10 @@ impl Registry {
             self.verify_as::<Layout>(key, stored)
         } else if is(keys::total_size()) {
             self.verify_as::<TotalSize>(key, stored)
+        } else if key.starts_with(&keys::all_blocks()) {
+            self.verify_as::<Vec<Digest>>(key, stored)
+        } else if key.starts_with(&keys::all_blocked()) {
+            self.verify_as::<Vec<DocumentName>>(key, stored)
         } else if is(keys::measured()) {
             self.verify_as::<Vec<u8>>(key, stored)
         } else {

@@ -69,7 +69,8 @@ fn over_quota(
     digest: &Digest,
     size: u64,
 ) -> Result<Option<Refusal>, StorageError> {
-    let refusal = sizes::over_quota(state, repository, size)?;
+    // Only the manifest that follows shows whether a blob belongs to a signature.
+    let refusal = sizes::over_quota(state, repository, size, true)?;
     Ok(if refusal.is_some() && state.exists(&keys::link(repository, digest))? { None } else { refusal })
 }
 

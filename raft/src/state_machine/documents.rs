@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_storage::StorageError;
+use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
-use super::{Applied, Reader, State, keys, long_rows};
+use super::{Applied, Reader, State, blocks, keys, long_rows};
 use crate::command::{DocumentChange, DocumentCondition, Outcome, Refusal};
 use crate::names::DocumentName;
 use crate::records::{DocumentVersion, RulesRecord, SpaceRecord};
@@ -26,6 +26,7 @@ pub(super) fn change(
     condition: Option<DocumentCondition>,
     rules: Option<&RuleSet>,
     space: Option<&SpaceRules>,
+    blocked: &[(DocumentName, Vec<Digest>)],
 ) -> Applied {
     let mut created = BTreeSet::new();
     for DocumentChange { name, text } in changes {
@@ -53,6 +54,9 @@ pub(super) fn change(
         state.put(keys::document_version(name, state.index()), &version)?;
         state.put(keys::kind_revision(name.kind()), &state.index())?;
         forget_versions(state, name, VERSIONS_MAX)?;
+    }
+    for (block, digests) in blocked {
+        blocks::set(state, block, digests)?;
     }
     if let Some(rules) = rules {
         let record = RulesRecord { rules: rules.clone(), revision: state.index(), time_ms: state.time_ms() };

@@ -6,7 +6,7 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::uses::{drop_former, queue, queued_ms};
-use super::{Applied, State, blobs, history, keys, sizes};
+use super::{Applied, State, blobs, blocks, history, keys, sizes};
 use crate::command::{Collected, Outcome};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest};
@@ -67,19 +67,24 @@ pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> 
     Ok(Ok(Outcome::Collected(collected)))
 }
 
-/// Whether the rules have changed since a manifest was deleted, so that it is kept for longer. Then it is put back into
+/// Whether a deleted manifest is kept for longer, because it is blocked or the rules have changed. Then it is put back into
 /// the queue.
 fn is_kept_longer(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
     let key = keys::former(repository, digest);
     let Some(mut former) = state.get::<FormerManifest>(&key)? else { return Ok(false) };
-    let queued_ms = queued_ms(state, repository, former.deleted_ms);
-    if former.queued_ms == 0 || queued_ms <= former.queued_ms {
+    let is_blocked = blocks::refusal(state, digest)?.is_some();
+    let queued_ms = if is_blocked { state.time_ms() } else { queued_ms(state, repository, former.deleted_ms) };
+    if !is_blocked && (former.queued_ms == 0 || queued_ms <= former.queued_ms) {
         return Ok(false);
     }
     let candidate = Candidate::Former(repository.clone(), *digest);
-    state.delete(keys::candidate(former.queued_ms, &candidate));
+    state.delete(keys::candidate(former.in_queue_ms(), &candidate));
     queue(state, queued_ms, &candidate);
-    former.queued_ms = queued_ms;
+    match former.queued_ms {
+        // This also says that its uses were not counted, so it has to stay 0.
+        0 => former.deleted_ms = queued_ms,
+        _ => former.queued_ms = queued_ms,
+    }
     state.delete_long(key.clone())?;
     state.put(key, &former)?;
     Ok(true)

@@ -114,6 +114,26 @@ pub(crate) fn deleting(repository: &RepositoryName) -> Vec<u8> {
     [deletions(), repository.as_str().as_bytes().to_vec()].concat()
 }
 
+/// The prefix of the rows of all blocks.
+pub(crate) fn all_blocks() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"blocks/"])
+}
+
+/// The row with the digests that a block stops.
+pub(crate) fn block(name: &DocumentName) -> Vec<u8> {
+    [all_blocks(), name.name().as_bytes().to_vec()].concat()
+}
+
+/// The prefix of all [`blocked`] digests.
+pub(crate) fn all_blocked() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"blocked/"])
+}
+
+/// The row with the blocks that stop a manifest.
+pub(crate) fn blocked(digest: &Digest) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"blocked/", &digest.to_key()])
+}
+
 /// The row with the size of everything that repositories hold.
 pub(crate) fn total_size() -> Vec<u8> {
     key(Keyspace::Meta, &[b"size"])

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::blobs::{bytes_missing, keep_body};
-use super::{Applied, State, blobs, history, keys, sizes, tags, uses};
+use super::{Applied, State, blobs, blocks, history, keys, sizes, tags, uses};
 use crate::command::{Body, Collected, ManifestPut, Outcome, Refusal};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Changed, LinkRecord, ManifestRecord, Parents, Referrer};
@@ -40,7 +40,8 @@ pub(super) fn put(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) ->
         return Ok(Err(Refusal::MediaTypeDiffers { media_type: present.media_type.clone() }));
     }
     let is_new = present.is_none();
-    if is_new && let Some(refusal) = sizes::over_quota(state, &put.repository, put.size)? {
+    let is_attached = put.subject.is_some() || put.tags.iter().any(|tag| tag.companion_of().is_some());
+    if is_new && let Some(refusal) = sizes::over_quota(state, &put.repository, put.size, is_attached)? {
         return Ok(Err(refusal));
     }
     let mut blob = keep_body(state, &put.digest, put.size, &put.body)?;
@@ -93,6 +94,9 @@ pub(super) fn delete(state: &mut State<'_>, repository: &RepositoryName, digest:
     let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, digest))? else {
         return Ok(Err(state.unknown(repository, Refusal::ManifestUnknown)?));
     };
+    if let Some(refusal) = blocks::refusal(state, digest)? {
+        return Ok(Err(refusal));
+    }
     // Without this rule, images would lose platforms, even those with an immutable tag.
     let is_child = state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0);
     if is_child && state.level()? > 1 && state.rules().missing_content(repository) == MissingContent::Reject {
@@ -116,6 +120,9 @@ pub(super) fn evict(state: &mut State<'_>, repository: &RepositoryName, digest: 
     let Some(record) = record.filter(|_| is_fetched) else {
         return Ok(Err(state.unknown(repository, Refusal::ManifestUnknown)?));
     };
+    if let Some(refusal) = blocks::refusal(state, digest)? {
+        return Ok(Err(refusal));
+    }
     match tags::remove_of(state, repository, digest, TAGS_MAX)? {
         Err(refusal) => return Ok(Err(refusal)),
         Ok(TAGS_MAX) => return Ok(Ok(Outcome::Unfinished)),
@@ -175,7 +182,9 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
             break;
         }
         let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, digest))? else { continue };
-        if state.first_after(&keys::tags_of(repository, digest), None)?.is_some() {
+        if state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
+            || blocks::refusal(state, digest)?.is_some()
+        {
             continue;
         }
         let since_ms = state.get(&keys::untagged(repository, digest))?.unwrap_or(record.time_ms);

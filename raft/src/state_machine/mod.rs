@@ -6,6 +6,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod blobs;
+mod blocks;
 mod documents;
 mod garbage;
 mod history;
@@ -66,10 +67,13 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::DeleteManifest { repository, digest } => manifests::delete(state, repository, digest),
         Command::DeleteTag { repository, tag, condition } => tags::delete(state, repository, tag, *condition),
         Command::ChangeDocuments { changes, condition, rules } => {
-            documents::change(state, changes, *condition, rules.as_deref(), None)
+            documents::change(state, changes, *condition, rules.as_deref(), None, &[])
         }
         Command::ChangeRetention { changes, condition, rules, space } => {
-            documents::change(state, changes, *condition, rules.as_deref(), Some(space))
+            documents::change(state, changes, *condition, rules.as_deref(), Some(space), &[])
+        }
+        Command::ChangeBlocks { changes, condition, rules, space, blocks } => {
+            documents::change(state, changes, *condition, rules.as_deref(), space.as_deref(), blocks)
         }
         Command::DeleteRepository { repository } => repositories::delete(state, repository),
         Command::RecordPulls(pulls) => pulls::record(state, pulls),

@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, blobs, history, keys, manifests, tags, uses};
+use super::{Applied, State, blobs, blocks, history, keys, manifests, tags, uses};
 use crate::command::{Outcome, Refusal};
 use crate::names::{RepositoryName, Tag};
 use crate::records::ManifestRecord;
@@ -16,6 +16,11 @@ pub(super) fn delete(state: &mut State<'_>, repository: &RepositoryName) -> Appl
     let mark = keys::deleting(repository);
     if !state.exists(&keys::repository(repository))? && !state.exists(&mark)? {
         return Ok(Err(Refusal::RepositoryUnknown));
+    }
+    if !state.exists(&mark)?
+        && let Some(refusal) = blocks::refusal_in(state, repository)?
+    {
+        return Ok(Err(refusal));
     }
     if let Err(refusal) = remove_some(state, repository)? {
         state.delete(mark);
@@ -40,11 +45,18 @@ fn remove_some(state: &mut State<'_>, repository: &RepositoryName) -> Result<Res
         if state.is_full() {
             return Ok(Ok(()));
         }
+        // It may have been blocked since the deletion began.
+        if let Some(refusal) = blocks::refusal(state, &digest)? {
+            return Ok(Err(refusal));
+        }
         if let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, &digest))? {
             manifests::remove(state, repository, &digest, record)?;
         }
     }
     for digest in some(state, &keys::formers(repository))? {
+        if let Some(refusal) = blocks::refusal(state, &digest)? {
+            return Ok(Err(refusal));
+        }
         if state.is_full() || !history::forget_pairs(state, repository, &digest)? {
             return Ok(Ok(()));
         }

@@ -21,6 +21,10 @@ const MEASURED_MAX: usize = if cfg!(test) { 5 } else { 200 };
 /// What is measured, in the order of the keys.
 const HELD: [Keyspace; 2] = [Keyspace::Manifest, Keyspace::Link];
 
+/// By how much signatures may exceed a quota, and the largest part of one that may do so, in bytes.
+const SIGNATURES_ROOM: u64 = 16 << 20;
+const SIGNATURE_MAX: u64 = 256 << 10;
+
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The time of the last push is this exact, so that a tag that moves all the time does not write one more row each time.
@@ -168,21 +172,27 @@ pub(super) fn over_quota(
     state: &State<'_>,
     repository: &RepositoryName,
     bytes: u64,
+    may_be_signature: bool,
 ) -> Result<Option<Refusal>, StorageError> {
-    exceeded(state.rules(), repository, bytes, |key| state.get(key), |key| state.get(key))
+    exceeded(state.rules(), repository, bytes, may_be_signature, |key| state.get(key), |key| state.get(key))
 }
 
-/// The refusal if a repository may not hold `bytes` more. `folder` and `record` read a row.
+/// The refusal if a repository may not hold `bytes` more. `number` and `record` read a row.
+///
+/// Once the cluster has had a signer, signatures may exceed a quota a little: an image that just fits could not run otherwise.
 pub(crate) fn exceeded(
     rules: &Rules,
     repository: &RepositoryName,
     bytes: u64,
-    folder: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
+    may_be_signature: bool,
+    number: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
     record: impl Fn(&[u8]) -> Result<Option<RepositoryRecord>, StorageError>,
 ) -> Result<Option<Refusal>, StorageError> {
     for quota in rules.quotas(repository) {
-        let used_bytes = used(quota, repository, &folder, &record)?;
-        if used_bytes.saturating_add(bytes) > quota.bytes {
+        let used_bytes = used(quota, repository, &number, &record)?;
+        let excess = used_bytes.saturating_add(bytes).saturating_sub(quota.bytes);
+        let is_small = may_be_signature && bytes <= SIGNATURE_MAX && excess <= SIGNATURES_ROOM;
+        if excess > 0 && !(is_small && number(&keys::kind_revision("signer"))?.is_some()) {
             return Ok(Some(Refusal::QuotaExceeded {
                 repositories: quota.repositories.clone(),
                 limit_bytes: quota.bytes,

@@ -150,7 +150,7 @@ fn change(word: &str) -> TagChange {
 /// `delete-manifest REPO NAME` · `move CHANGE…` · `rules REVISION|- RULES` · `touch REPO NAME` ·
 /// `collect LIMIT [ORPHANS]` · `collect-untagged REPO NAMES` · `document NAME REVISION|- [TEXT]` ·
 /// `documents REVISION|first|- NAME=TEXT|-…` · `level LEVEL` · `delete-repository REPO` · `pull REPO NAME TIME` ·
-/// `space RULES` · `evict REPO NAME` · `release REPO NAMES` · `fetch …` as `put …`
+/// `space RULES` · `evict REPO NAME` · `release REPO NAMES` · `block NAME NAMES|-` · `fetch …` as `put …`
 fn command(line: &str) -> Command {
     let words: Vec<&str> = line.split_whitespace().collect();
     let repository = words[1].split(':').next().and_then(|name| name.parse().ok());
@@ -209,6 +209,18 @@ fn command(line: &str) -> Command {
         "delete-repository" => Command::DeleteRepository { repository },
         "release" => {
             Command::ReleaseBlobs(list(words.get(2)).into_iter().map(|blob| (repository.clone(), blob)).collect())
+        }
+        "block" => {
+            let name: crate::DocumentName = format!("block/{}", words[1]).parse().expect("a name");
+            let text = (words[2] != "-").then(|| words[2].into());
+            let changes = vec![DocumentChange { name: name.clone(), text }];
+            Command::ChangeBlocks {
+                changes,
+                condition: None,
+                rules: None,
+                space: None,
+                blocks: vec![(name, list(words.get(2)))],
+            }
         }
         "evict" => Command::EvictManifest { repository, digest: digest(words[2]) },
         "pull" => Command::RecordPulls(vec![Pulled {
@@ -346,6 +358,16 @@ fn check(name: &str) {
         std::fs::write(&path, &played).expect("written");
     }
     assert_eq!(played, written, "{}", path.display());
+}
+
+#[test]
+fn blocked_manifests_are_kept() {
+    check("blocks");
+}
+
+#[test]
+fn a_full_quota_does_not_prevent_signing() {
+    check("signatures");
 }
 
 #[test]

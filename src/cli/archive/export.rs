@@ -1,6 +1,6 @@
 //! `flotilla export`: writes all images at one revision.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use reqwest::{Method, StatusCode};
 
 use super::layout::{
-    BLOB, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, INDEX, Index, OCI_INDEX, PART, PUSHED,
+    BLOB, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, INDEX, Index, OCI_INDEX, PART, PUSHED,
     REFERENCE, REVISION,
 };
 use super::listing::{AWAY_MAX, list_images};
@@ -112,6 +112,8 @@ struct Listing {
     is_torn: bool,
     /// Manifests that neither a node nor the archive has.
     lost: HashSet<Digest>,
+    /// The documents that block some of the manifests.
+    blocks: BTreeSet<String>,
 }
 
 impl Listing {
@@ -222,8 +224,11 @@ impl Export {
                 continue;
             };
             if self.everything {
-                listing.manifests.extend(self.documents(&archive, listing.revision).await?);
+                let texts = documents::texts(&self.node, None, Some(listing.revision)).await?;
+                listing.manifests.extend(put_documents(&archive, DOCUMENTS, texts).await?);
             }
+            let blocks = listing.blocks.iter().cloned().collect();
+            listing.manifests.extend(put_documents(&archive, BLOCKS, blocks).await?);
             // Another command may have deleted blobs that this one relied on.
             let present = archive.contents().await?;
             let is_gone =
@@ -277,6 +282,7 @@ impl Export {
         list_images(&self.node, revision, &self.repository, false, async |page| {
             listing.revision = page.revision;
             tags.extend(page.tags);
+            listing.blocks.extend(page.blocks);
             let mut contents = Vec::new();
             for ImageManifest { repository, digest, media_type, bytes, content, blobs } in page.manifests {
                 let name = format!("{repository}@{digest}");
@@ -403,18 +409,6 @@ impl Export {
         .await
     }
 
-    /// Writes the documents in force at a revision as a blob; `None` if there are none.
-    async fn documents(&self, archive: &Archive, revision: u64) -> anyhow::Result<Option<Descriptor>> {
-        let texts = documents::texts(&self.node, None, Some(revision)).await?;
-        if texts.is_empty() {
-            return Ok(None);
-        }
-        let text = Bytes::from(crate::documents::join(texts));
-        let (digest, size) = (Digest::of(Algorithm::Sha256, &text), text.len() as u64);
-        archive.put_blob(&digest, size, stream::once(future::ready(Ok(text)))).await.map_err(Failure::into_error)?;
-        Ok(Some(Descriptor { media_type: DOCUMENTS.into(), digest, size, annotations: BTreeMap::new() }))
-    }
-
     /// Writes the index, after everything that it names.
     async fn finish(&self, archive: &Archive, listing: Listing, part: &str, cluster: &str) -> anyhow::Result<()> {
         let time = rfc3339(now().as_millis() as u64);
@@ -470,4 +464,15 @@ async fn has_images_elsewhere(archive: &Archive) -> anyhow::Result<bool> {
         }
     }
     Ok(false)
+}
+
+/// Writes documents as one blob; `None` if there are none.
+async fn put_documents(archive: &Archive, media_type: &str, texts: Vec<String>) -> anyhow::Result<Option<Descriptor>> {
+    if texts.is_empty() {
+        return Ok(None);
+    }
+    let text = Bytes::from(crate::documents::join(texts));
+    let (digest, size) = (Digest::of(Algorithm::Sha256, &text), text.len() as u64);
+    archive.put_blob(&digest, size, stream::once(future::ready(Ok(text)))).await.map_err(Failure::into_error)?;
+    Ok(Some(Descriptor { media_type: media_type.into(), digest, size, annotations: BTreeMap::new() }))
 }

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
-use super::layout::{BLOB, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
+use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
 use super::listing::list_images;
 use super::missing::Missing;
 use super::other_registry::{OtherRegistry, REFERRERS_MAX};
@@ -33,6 +33,8 @@ use crate::api::images::ImageManifest;
 use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::output::{complain, counted, say};
+use crate::documents::block::Block;
+use crate::documents::split;
 use crate::health::members::Blobs;
 use crate::oci::manifest_document::{ManifestDocument, is_index};
 use crate::remote::RemoteReferrer;
@@ -137,6 +139,7 @@ impl Import {
         if self.everything && documents.is_empty() {
             complain(format_args!("{provider} has no users, access rules, policies or settings"));
         }
+        let (blocks, images): (Vec<_>, Vec<_>) = images.into_iter().partition(|entry| entry.media_type == BLOCKS);
         let wanted = glob(&self.repository).with_context(|| format!("{} is not a valid pattern", self.repository))?;
         let images = images.into_iter().filter(|image| image.media_type != BLOB);
         let images = images.map(|image| Ok((self.reference(&image)?, image)));
@@ -158,6 +161,12 @@ impl Import {
             "{provider} has images of {} repositories, so they cannot all be imported into one",
             repositories.len()
         );
+
+        if let Provider::Archive(archive, _) = &provider {
+            for entry in blocks {
+                self.apply_blocks(archive, &entry.digest, &images).await?;
+            }
+        }
 
         let media_types = images.iter().map(|(_, image)| (image.digest, image.media_type.clone())).collect();
         let source = ImportSource { provider, media_types: Mutex::new(media_types), missing: missing.clone() };
@@ -420,6 +429,31 @@ impl Import {
             ),
             _ => error.context(format!("cannot push the blob {digest} to {repository}")),
         })
+    }
+
+    /// Applies the blocks of some images before these arrive, so that they can never be pulled.
+    async fn apply_blocks(
+        &self,
+        archive: &Archive,
+        digest: &Digest,
+        images: &[(Destination, Descriptor)],
+    ) -> anyhow::Result<()> {
+        let digests: HashSet<_> = images.iter().map(|(_, image)| image.digest).collect();
+        for (_, text) in split(str::from_utf8(&archive.manifest(digest).await?)?) {
+            let Block { name, image, digests: blocked, .. } = Block::parse(&text)?;
+            if !blocked.iter().any(|digest| digests.contains(digest)) {
+                continue;
+            }
+            // The block that is here may have grown since.
+            let put = |request: RequestBuilder| request.timeout(api::PATIENCE).header("if-none-match", "*").body(text);
+            let answer = self.node.open(Method::PUT, "/api/v1/documents?restore=true", put).await?;
+            if answer.status() != StatusCode::PRECONDITION_FAILED {
+                let applied = api::accepted(answer).await;
+                applied.with_context(|| format!("nothing was imported, because {image} has to be blocked first"))?;
+                say(format_args!("Blocked {image}, as it was when it was exported (block/{name})."));
+            }
+        }
+        Ok(())
     }
 
     /// Applies the documents in the archive, or says that there are some.

@@ -37,6 +37,9 @@ pub(super) const CLUSTER: &str = "flotilla.cluster";
 /// The media type of the documents in an archive: users, access rules and settings.
 pub(super) const DOCUMENTS: &str = "application/yaml";
 
+/// The media type of the blocks of an archive's images. Releases that would serve these images refuse to import it.
+pub(super) const BLOCKS: &str = "application/vnd.flotilla.blocks+yaml";
+
 /// The media type of the blobs of images that the archive only lists.
 pub(super) const BLOB: &str = "application/octet-stream";
 

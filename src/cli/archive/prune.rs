@@ -9,7 +9,7 @@ use flotilla_storage::Digest;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::ObjectMeta;
 
-use super::layout::{BLOB, DOCUMENTS, EXPORTS, INDEX, Index, PART};
+use super::layout::{BLOB, BLOCKS, DOCUMENTS, EXPORTS, INDEX, Index, PART};
 use super::store::Archive;
 use crate::cli::output::{counted, say};
 use crate::oci::manifest_document::ManifestDocument;
@@ -86,7 +86,7 @@ pub(super) async fn needed(
     // After an export with --since, some manifests are elsewhere.
     let here = manifests
         .into_iter()
-        .filter(|(digest, kind)| present.contains_key(digest) && ![DOCUMENTS, BLOB].contains(&kind.as_str()));
+        .filter(|(digest, kind)| present.contains_key(digest) && ![DOCUMENTS, BLOCKS, BLOB].contains(&kind.as_str()));
     let read = |(digest, media_type): (Digest, String)| async move {
         let manifest = ManifestDocument::parse(Some(&media_type), &archive.manifest(&digest).await?);
         manifest.map_err(|reason| anyhow!("{archive}: the manifest {digest} is not valid: {reason}"))

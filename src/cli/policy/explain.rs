@@ -2,7 +2,9 @@
 
 use reqwest::Method;
 
-use crate::admission::explain::{Effect, Explanation, FindingExplanation, PolicyExplanation};
+use crate::admission::explain::{
+    DemandExplanation, Effect, Explanation, FindingExplanation, PolicyExplanation, SignatureExplanation,
+};
 use crate::cli::api::Query;
 
 const OTHER_HOST: &str = "no image here has this name. If it should, add its host to registry_names in the settings";
@@ -59,6 +61,17 @@ impl Explain {
                 lines.push(format!("  {effect}{rule}: {}", finding.reason));
             }
         }
+        for DemandExplanation { demand, signatures } in &explanation.demands {
+            lines.push(format!(
+                "{demand}{}",
+                if signatures.is_empty() { ": the image has no signatures here" } else { "" }
+            ));
+            for SignatureExplanation { manifest, summary, objection } in signatures {
+                let verdict =
+                    objection.as_ref().map_or("counts".to_owned(), |reason| format!("does not count: {reason}"));
+                lines.push(format!("  {summary}: {verdict}\n    in {manifest}"));
+            }
+        }
         lines
     }
 
@@ -70,6 +83,9 @@ impl Explain {
         }
         if let Some(invalid) = &explanation.invalid {
             return format!("{image} is not a valid image: {invalid}");
+        }
+        if let Some(blocked) = &explanation.blocked {
+            return format!("{image} may not run in any namespace: {blocked}.");
         }
         let objecting = |denies: bool| {
             let found =

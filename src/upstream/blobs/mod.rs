@@ -80,6 +80,11 @@ impl Fetcher {
         Ok(is_linked && self.0.oci.blobs.is_available(digest).await?)
     }
 
+    /// Fetches a blob unless it is here, and waits until it is stored, if there is room.
+    pub(super) async fn keep_blob(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
+        if self.has(cached, &digest).await? { Ok(()) } else { self.arrival(cached, digest, false)?.end().await }
+    }
+
     /// Begins to fetch a blob, unless that has already begun. `for_peer`: another node relies on this one to ask the
     /// upstream.
     pub(super) fn arrival(&self, cached: &Cached, digest: Digest, for_peer: bool) -> Result<Arrival, RemoteError> {

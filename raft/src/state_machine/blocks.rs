@@ -1,0 +1,59 @@
+//! Blocked manifests. Nodes do not serve them, and no command deletes them (invariant I33).
+
+use flotilla_storage::{Digest, StorageError};
+
+use super::{State, keys};
+use crate::command::Refusal;
+use crate::names::{DocumentName, RepositoryName};
+
+/// How many blocked digests one scan reads.
+const PAGE: usize = 500;
+
+/// Replaces the digests of a block.
+pub(super) fn set(state: &mut State<'_>, block: &DocumentName, digests: &[Digest]) -> Result<(), StorageError> {
+    for digest in state.get::<Vec<Digest>>(&keys::block(block))?.unwrap_or_default() {
+        let mut blocks = of(state, &digest)?;
+        blocks.retain(|other| other != block);
+        replace(state, keys::blocked(&digest), &blocks)?;
+    }
+    for digest in digests {
+        let mut blocks = of(state, digest)?;
+        blocks.push(block.clone());
+        replace(state, keys::blocked(digest), &blocks)?;
+    }
+    replace(state, keys::block(block), digests)
+}
+
+/// The refusal to delete a manifest, if it is blocked.
+pub(super) fn refusal(state: &State<'_>, digest: &Digest) -> Result<Option<Refusal>, StorageError> {
+    Ok(of(state, digest)?.into_iter().next().map(|block| Refusal::Blocked { block }))
+}
+
+/// The refusal to delete a repository, if it holds a blocked manifest or keeps one for history.
+pub(super) fn refusal_in(state: &State<'_>, repository: &RepositoryName) -> Result<Option<Refusal>, StorageError> {
+    let (prefix, mut after) = (keys::all_blocked(), None::<Vec<u8>>);
+    loop {
+        for (key, _) in state.scan_some(&prefix, after.take().as_deref(), PAGE)? {
+            let digest = key.get(prefix.len()..).and_then(Digest::from_key);
+            let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a blocked digest".into() })?;
+            if state.exists(&keys::manifest(repository, &digest))?
+                || state.exists(&keys::former(repository, &digest))?
+            {
+                return refusal(state, &digest);
+            }
+            after = Some(key);
+        }
+        if after.is_none() {
+            return Ok(None);
+        }
+    }
+}
+
+fn of(state: &State<'_>, digest: &Digest) -> Result<Vec<DocumentName>, StorageError> {
+    Ok(state.get(&keys::blocked(digest))?.unwrap_or_default())
+}
+
+fn replace<T: serde::Serialize>(state: &mut State<'_>, key: Vec<u8>, list: &[T]) -> Result<(), StorageError> {
+    state.delete_long(key.clone())?;
+    if list.is_empty() { Ok(()) } else { state.put(key, &list) }
+}

@@ -1,0 +1,184 @@
+//! Properties of decisions.
+
+use proptest::prelude::*;
+
+use super::*;
+
+/// A registry with two images, and a tag that moved from one to the other.
+struct Two(ImageRules);
+
+fn digest(letter: char) -> Digest {
+    format!("sha256:{}", letter.to_string().repeat(64)).parse().unwrap()
+}
+
+impl Facts for Two {
+    fn revision(&self) -> u64 {
+        7
+    }
+
+    fn rules(&self) -> &ImageRules {
+        &self.0
+    }
+
+    fn tag(&self, _: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, StorageError> {
+        Ok(match tag.as_str() {
+            "v1" => Some(digest('a')),
+            "live" => Some(digest('b')),
+            _ => None,
+        })
+    }
+
+    fn manifest(&self, _: &RepositoryName, asked: &Digest) -> Result<Option<u64>, StorageError> {
+        Ok(match () {
+            () if *asked == digest('a') => Some(0),
+            () if *asked == digest('b') => Some(50_000),
+            () => None,
+        })
+    }
+
+    fn tag_was(&self, _: &RepositoryName, tag: &Tag, asked: &Digest) -> Result<bool, StorageError> {
+        Ok(tag.as_str() == "live" && *asked == digest('a') || self.tag(&"r".parse().unwrap(), tag)? == Some(*asked))
+    }
+}
+
+fn facts() -> Two {
+    let settings =
+        r#"{"registry_names":["reg.example"],"immutable_tags":[{"name":"v","repositories":"**","tags":"v*"}]}"#;
+    Two(ImageRules::parse(settings).unwrap())
+}
+
+fn subject(images: Vec<String>, is_template: bool) -> Subject {
+    let images = images.into_iter().enumerate();
+    let image = |(number, text): (usize, String)| Image {
+        field: format!("spec.containers[{number}].image"),
+        pointer: format!("/spec/containers/{number}/image"),
+        container: "c".into(),
+        text,
+    };
+    Subject { namespace: "prod".into(), is_template, now_ms: 100_000, images: images.map(image).collect() }
+}
+
+#[test]
+fn a_template_whose_pods_get_digests_may_name_tags() {
+    let denied = |pin: &str, image: &str, is_template| {
+        let text = format!(
+            "kind: policy\nname: p\nmode: enforce\ndefault: approve\npin: {pin}\ntemplates: enforce\nrules:\n- images: ['**']\n  verb: {{require: {{digest: true}}}}\n"
+        );
+        let policies = [Policy::parse(&text, 1).unwrap()];
+        let found = decide(&facts(), &policies, &subject(vec![image.into()], is_template)).unwrap().findings;
+        found.iter().any(|finding| finding.effect == Effect::Deny)
+    };
+    assert!(!denied("pods", "reg.example/app:v1", true));
+    assert!(denied("off", "reg.example/app:v1", true));
+    assert!(denied("pods", "reg.example/app:gone", true), "there is no digest for it");
+    assert!(denied("pods", "reg.example/app:v1", false), "the webhook that pins has not seen it");
+}
+
+fn images() -> impl Strategy<Value = Vec<String>> {
+    let (a, b) = (digest('a'), digest('b'));
+    let texts = [
+        "reg.example/app:v1".to_owned(),
+        "reg.example/app:live".to_owned(),
+        "reg.example/app:gone".to_owned(),
+        format!("reg.example/app:live@{a}"),
+        format!("reg.example/app:live@{b}"),
+        format!("reg.example/app@{a}"),
+        "nginx".to_owned(),
+        "quay.io/x/y:1".to_owned(),
+        "auto".to_owned(),
+    ];
+    prop::collection::vec(prop::sample::select(texts.to_vec()), 1..4)
+}
+
+/// A rule in YAML with one of these verbs.
+fn rule(verbs: &'static [&'static str]) -> impl Strategy<Value = String> {
+    let images = ["**", "reg.example/**", "**:live", "**:v*", "docker.io/**", "**@sha256:a*", "quay.io/x/y:1"];
+    (prop::sample::select(images.to_vec()), prop::sample::select(verbs))
+        .prop_map(|(images, verb)| format!("- images: ['{images}']\n  verb: {verb}\n"))
+}
+
+const DENY: &[&str] = &["deny"];
+const APPROVE: &[&str] = &["approve"];
+const REQUIRE: &[&str] = &[
+    "{require: {exists: true}}",
+    "{require: {digest: true}}",
+    "{require: {immutable_tag: true}}",
+    "{require: {max_age: 60s}}",
+];
+const ALL: &[&str] =
+    &["deny", "approve", "{require: {exists: true}}", "{require: {digest: true}}", "{require: {max_age: 60s}}"];
+
+/// The fields of a policy, and its rules.
+fn written() -> impl Strategy<Value = (String, Vec<String>)> {
+    let head = (
+        prop::sample::select(&["enforce", "enforce", "warn", "audit"]),
+        prop::sample::select(&["deny", "approve"]),
+        prop::sample::select(&["warn", "enforce", "off"]),
+    );
+    let head = head
+        .prop_map(|(mode, default, templates)| format!("mode: {mode}\ndefault: {default}\ntemplates: {templates}\n"));
+    (head, prop::collection::vec(rule(ALL), 0..4))
+}
+
+fn policies(written: &[(String, Vec<String>)]) -> Vec<Policy> {
+    let policy = |(number, (head, rules)): (usize, &(String, Vec<String>))| {
+        let rules = if rules.is_empty() { String::new() } else { format!("rules:\n{}", rules.concat()) };
+        Policy::parse(&format!("kind: policy\nname: p{number}\n{head}{rules}"), 3).unwrap()
+    };
+    written.iter().enumerate().map(policy).collect()
+}
+
+/// The result of a decision, without the names of rules, which depend on their order.
+fn verdict(policies: &[Policy], subject: &Subject) -> (bool, BTreeSet<(Effect, Image, Reason)>) {
+    let decision = decide(&facts(), policies, subject).unwrap();
+    let findings = decision.findings.iter();
+    let findings = findings.map(|finding| (finding.effect, finding.image.clone(), finding.reason.clone()));
+    (decision.is_allowed(), findings.collect())
+}
+
+proptest! {
+    #[test]
+    fn order_and_duplicates_never_count(
+        written in prop::collection::vec(written(), 0..4), images in images(), template in any::<bool>(), turn in 0..4usize,
+    ) {
+        let subject = subject(images, template);
+        let expected = verdict(&policies(&written), &subject);
+        let mut turned = written.clone();
+        if !turned.is_empty() {
+            let by = turn % turned.len();
+            turned.rotate_left(by);
+        }
+        for (_, rules) in &mut turned {
+            rules.reverse();
+            rules.extend(rules.first().cloned());
+        }
+        turned.extend(turned.first().cloned());
+        prop_assert_eq!(verdict(&policies(&turned), &subject), expected);
+    }
+
+    #[test]
+    fn one_more_denial_or_requirement_never_approves_more(
+        written in prop::collection::vec(written(), 1..4), images in images(), template in any::<bool>(),
+        more in prop_oneof![rule(DENY), rule(REQUIRE)], at in 0..3usize,
+    ) {
+        let subject = subject(images, template);
+        let before = verdict(&policies(&written), &subject).0;
+        let mut stricter = written;
+        let at = at % stricter.len();
+        stricter[at].1.push(more);
+        prop_assert!(before || !verdict(&policies(&stricter), &subject).0);
+    }
+
+    #[test]
+    fn one_more_approval_never_denies_more(
+        written in prop::collection::vec(written(), 1..4), images in images(), template in any::<bool>(),
+        more in rule(APPROVE), at in 0..3usize,
+    ) {
+        let subject = subject(images, template);
+        let before = verdict(&policies(&written), &subject).0;
+        let mut milder = written;
+        let at = at % milder.len();
+        milder[at].1.push(more);
+        prop_assert!(!before || verdict(&policies(&milder), &subject).0);
+    }
+}

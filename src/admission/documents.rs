@@ -1,0 +1,123 @@
+//! The documents for a decision, as they were in force at one revision.
+
+use std::sync::Arc;
+
+use flotilla_raft::Registry;
+use flotilla_storage::StorageError;
+use parking_lot::Mutex;
+
+use crate::documents::block::{Block, Blocks};
+use crate::documents::images::ImageRules;
+use crate::documents::in_force::{DocumentError, InForce};
+use crate::documents::policy::{Mode, Policy};
+use crate::documents::settings::Settings;
+use crate::documents::signer::Signer;
+use crate::documents::{Document, InvalidDocument};
+use crate::signatures::Signers;
+
+/// The settings, policies, blocks and signers, which are compiled again when they change. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Documents {
+    in_force: InForce,
+    compiled: Arc<Mutex<Option<Compiled>>>,
+    /// Whether this node was started with initial policies. If so, no decision is possible until there is a policy.
+    are_expected: bool,
+    own_names: Arc<[String]>,
+}
+
+/// These documents at one revision.
+#[derive(Clone, Default)]
+pub(crate) struct Compiled {
+    /// The revision of the last change to any of them.
+    changed: u64,
+    pub(crate) policies: Arc<Vec<Policy>>,
+    pub(crate) rules: Arc<ImageRules>,
+    pub(crate) blocks: Arc<Blocks>,
+    pub(crate) signers: Arc<Signers>,
+}
+
+/// Why no decision is possible.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoDocuments {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Unreadable(#[from] DocumentError),
+    #[error("the initial policies (admission.policies) are not in force yet")]
+    NotYet,
+}
+
+impl Documents {
+    /// `own_names` are names of this registry, besides those in the settings.
+    pub(crate) fn new(in_force: InForce, are_expected: bool, own_names: Vec<String>) -> Self {
+        Self { in_force, compiled: Arc::default(), are_expected, own_names: own_names.into() }
+    }
+
+    /// The documents that were in force at an applied revision.
+    ///
+    /// # Errors
+    /// The data is damaged, an enforced policy depends on unreadable settings, or the initial policies
+    /// are not in force yet.
+    pub(crate) fn at(&self, registry: &Registry, revision: u64) -> Result<Compiled, NoDocuments> {
+        let policies_changed = registry.kind_revision("policy")?;
+        if policies_changed == 0 && self.are_expected {
+            return Err(NoDocuments::NotYet);
+        }
+        let mut changed = policies_changed;
+        for kind in ["settings", "block", "signer"] {
+            changed = changed.max(registry.kind_revision(kind)?);
+        }
+        let known = self.compiled.lock().clone();
+        if let Some(compiled) = known.filter(|compiled| compiled.changed == changed && changed <= revision) {
+            return Ok(compiled);
+        }
+        let policies = self.in_force.policies_at(registry, revision)?;
+        let mut rules = match self.in_force.settings_at(registry, revision) {
+            Err(DocumentError::Unreadable(_)) if policies.iter().all(|policy| policy.mode != Mode::Enforce) => {
+                ImageRules::default()
+            }
+            settings => ImageRules::of(&*settings?),
+        };
+        rules.add_names(&self.own_names);
+        let compiled = Compiled {
+            changed,
+            policies: Arc::new(policies),
+            rules: Arc::new(rules),
+            blocks: Arc::new(Blocks::new(self.in_force.blocks_at(registry, revision)?)),
+            signers: Arc::new(Signers::new(self.in_force.signers_at(registry, revision)?)),
+        };
+        if changed <= revision {
+            *self.compiled.lock() = Some(compiled.clone());
+        }
+        Ok(compiled)
+    }
+
+    /// What would be in force if these documents were applied.
+    ///
+    /// # Errors
+    /// One of them is invalid.
+    pub(crate) fn with(&self, mut compiled: Compiled, documents: &[Document]) -> Result<Compiled, InvalidDocument> {
+        let mut policies = Vec::clone(&compiled.policies);
+        let (mut blocks, mut signers) = (compiled.blocks.all.clone(), compiled.signers.all.clone());
+        for Document { name, text, .. } in documents {
+            match name.kind() {
+                "policy" => replace(&mut policies, Policy::parse(text, 0)?, |policy| &policy.name),
+                "block" => replace(&mut blocks, Block::parse(text)?.into(), |block| &block.name),
+                "signer" => replace(&mut signers, Signer::parse(text)?.into(), |signer| &signer.name),
+                "settings" => {
+                    let mut rules = ImageRules::of(&Settings::parse(text)?);
+                    rules.add_names(&self.own_names);
+                    compiled.rules = Arc::new(rules);
+                }
+                _ => {}
+            }
+        }
+        let (blocks, signers) = (Arc::new(Blocks::new(blocks)), Arc::new(Signers::new(signers)));
+        Ok(Compiled { policies: Arc::new(policies), blocks, signers, ..compiled })
+    }
+}
+
+fn replace<T>(all: &mut Vec<T>, new: T, name: fn(&T) -> &String) {
+    all.retain(|old| name(old) != name(&new));
+    all.push(new);
+}

@@ -1,0 +1,167 @@
+//! What a decision needs from outside the state of this node: images and signatures of upstreams that nobody has pulled yet,
+//! and signatures that are too large for the log. All of it has a deadline, and a failure never admits an image.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use actix_web::web;
+use bytes::Bytes;
+use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::Digest;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout_at};
+
+use super::Admission;
+use crate::documents::image_reference::ImageReference;
+use crate::documents::images::ImageRules;
+use crate::http::memory::Share;
+use crate::oci::Oci;
+use crate::oci::extract::Reference;
+use crate::signatures::search::Files;
+use crate::upstream::Fetcher;
+
+const LATE: &str = "the registry or node that has it did not answer in time";
+
+/// The lookups for one decision, or for one list of them.
+pub(crate) struct Lookups {
+    oci: Arc<Oci>,
+    fetcher: Fetcher,
+    /// Decisions are made on a blocking thread, which waits for this runtime.
+    runtime: Handle,
+    deadline: Instant,
+    /// Whether upstreams may be asked for signatures.
+    may_fetch: bool,
+    /// The tags of upstreams that were not fetched because they point at a blocked manifest.
+    blocked: HashMap<(RepositoryName, Tag), Digest>,
+    /// Why the upstream of a repository did not provide an image.
+    failures: HashMap<RepositoryName, String>,
+    /// The manifests whose signatures were asked for, with the result.
+    asked: Mutex<HashMap<(RepositoryName, Digest), Result<(), String>>>,
+    has_fetched: AtomicBool,
+}
+
+impl Lookups {
+    /// Lookups that end within this time.
+    pub(super) fn within(admission: &Admission, limit: Duration) -> Self {
+        Self {
+            oci: admission.oci.clone(),
+            fetcher: admission.fetcher.clone(),
+            runtime: Handle::current(),
+            deadline: Instant::now() + limit,
+            may_fetch: true,
+            blocked: HashMap::new(),
+            failures: HashMap::new(),
+            asked: Mutex::default(),
+            has_fetched: AtomicBool::new(false),
+        }
+    }
+
+    /// Lookups as if all upstreams were away.
+    pub(super) fn offline(self) -> Self {
+        Self { may_fetch: false, ..self }
+    }
+
+    /// Fetches the manifests of the images that `images` returns, if they belong to an upstream. What takes longer than
+    /// `limit` is fetched in the background.
+    pub(super) async fn fetch_images(
+        &mut self,
+        admission: &Arc<Admission>,
+        images: impl FnOnce(&ImageRules) -> Vec<String> + Send + 'static,
+        limit: Duration,
+    ) {
+        if !admission.fetcher.has_upstreams() {
+            return;
+        }
+        let known = admission.clone();
+        let found = web::block(move || {
+            let documents = known.documents.at(known.consensus.registry(), known.consensus.applied_index());
+            let Some(documents) = documents.ok().filter(|all| !all.policies.is_empty() || !all.blocks.all.is_empty())
+            else {
+                return Vec::new();
+            };
+            let wanted = |text: &String| {
+                let image = ImageReference::parse(text).ok()?;
+                Some((
+                    documents.rules.repository_of(&image.registry, &image.repository)?,
+                    Reference::of(&image)?.to_string(),
+                ))
+            };
+            images(&documents.rules).iter().filter_map(wanted).collect()
+        });
+        let (found, until) = (found.await.unwrap_or_default(), Instant::now() + limit);
+        let fetched = found
+            .iter()
+            .map(|(repository, reference)| timeout_at(until, admission.fetcher.look_up(repository, reference)));
+        for (result, (repository, reference)) in join_all(fetched).await.into_iter().zip(found) {
+            match result {
+                Ok(Ok(blocked)) => {
+                    self.blocked.extend(reference.parse().ok().map(|tag| (repository, tag)).zip(blocked))
+                }
+                Ok(Err(error)) if error.is_missing() => {}
+                Ok(Err(error)) => drop(self.failures.insert(repository, error.to_string())),
+                Err(_) => drop(self.failures.insert(repository, LATE.to_owned())),
+            }
+        }
+    }
+
+    /// The manifest of a tag that is not here because it is blocked. A machine would get it from the upstream instead.
+    pub(super) fn blocked_at_upstream(&self, repository: &RepositoryName, tag: &Tag) -> Option<Digest> {
+        self.blocked.get(&(repository.clone(), tag.clone())).copied()
+    }
+
+    /// Why the upstream of a repository did not provide an image, if it failed.
+    pub(super) fn failure_in(&self, repository: &RepositoryName) -> Option<String> {
+        self.failures.get(repository).cloned()
+    }
+
+    /// Fetches the signatures of a manifest, if the repository has an upstream. Blocks.
+    ///
+    /// # Errors
+    /// Why there may be more.
+    pub(super) fn fetch_signatures(&self, repository: &RepositoryName, subject: Digest) -> Result<(), String> {
+        if !self.fetcher.is_cached(repository).map_err(|error| error.to_string())? {
+            return Ok(());
+        }
+        if !self.may_fetch {
+            return Err("none that counts is stored here".to_owned());
+        }
+        let fetch = || {
+            self.has_fetched.store(true, Ordering::Relaxed);
+            self.wait(async {
+                let fetched = self.fetcher.fetch_signatures(repository, subject).await;
+                // Another node may have stored them.
+                let _ = self.oci.consensus.read_barrier().await;
+                fetched.map_err(|error| error.to_string())
+            })
+        };
+        self.asked.lock().entry((repository.clone(), subject)).or_insert_with(fetch).clone()
+    }
+
+    /// Whether signatures were fetched since the last call.
+    pub(super) fn take_fetched(&self) -> bool {
+        self.has_fetched.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether the deadline has passed.
+    pub(super) fn is_late(&self) -> bool {
+        Instant::now() >= self.deadline
+    }
+
+    fn wait<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        self.runtime.block_on(async { timeout_at(self.deadline, work).await }).map_err(|_| LATE.to_owned())?
+    }
+}
+
+impl Files for Lookups {
+    fn read(&self, digest: &Digest, size: u64) -> Result<(Bytes, Share), String> {
+        self.wait(async {
+            let memory = self.oci.memory_to_read(usize::try_from(size).unwrap_or(usize::MAX)).await;
+            let memory = memory.map_err(|error| error.message())?;
+            Ok((self.oci.read_file(digest, size).await.map_err(|error| error.message())?, memory))
+        })
+    }
+}

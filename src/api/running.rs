@@ -1,0 +1,100 @@
+//! The HTTP API for what runs in Kubernetes.
+
+use std::collections::BTreeSet;
+
+use actix_web::{HttpRequest, HttpResponse, get, post, web};
+use flotilla_raft::json::Object;
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_actix_web::service_config::ServiceConfig;
+
+use super::documents::{documents_in, refused};
+use crate::documents::image_reference::ImageReference;
+use crate::http::body::read_body;
+use crate::http::error::HttpError;
+use crate::http::request::query_all;
+use crate::http::revision::at_revision;
+use crate::node::Node;
+use crate::running::{RunningImages, StoppedImage};
+use crate::values::registry_host::registry_of;
+
+/// The maximum size of a request to fetch an image, in bytes.
+const FETCH_MAX: u64 = 64 << 10;
+
+/// Registers the routes.
+pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+    routes.service(list_running).service(fetch_running).service(preview_documents);
+}
+
+/// An image to store.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct WantedImage {
+    /// Its name, as in a pod.
+    pub(crate) image: String,
+    /// Further manifests of the same repository, such as those that its pods run.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub(crate) digests: BTreeSet<Digest>,
+}
+
+/// What documents would stop.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct StoppedImages {
+    /// One entry for each image and namespace.
+    pub(crate) stopped: Vec<StoppedImage>,
+}
+
+/// Lists the images of all pods and workloads, and whether they would start if every other registry were down.
+#[utoipa::path(
+    params(("mirrored" = Option<String>, Query,
+        description = "A registry whose images machines pull from here, besides those that the chart has set up. May be repeated")),
+    responses((status = 200, body = RunningImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
+)]
+#[get("/api/v1/running")]
+async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let mirrored = query_all(&request, "mirrored").iter().map(|host| registry_of(host)).collect::<Result<Vec<_>, _>>();
+    let mirrored = mirrored.map_err(|invalid| refused(format_args!("mirrored: {invalid}")))?;
+    let freshness = node.catch_up().await?;
+    let images = node.running.images(&mirrored).await?;
+    Ok(at_revision(images.revision, freshness, &images))
+}
+
+/// Fetches an image from its upstream, with all layers for the platforms in use. Responds when it is stored.
+#[utoipa::path(
+    request_body(content = WantedImage),
+    responses((status = 204, description = "Stored, as far as quotas allow"), (status = 429, body = Object, description = "The upstream limits pulls")),
+)]
+#[post("/api/v1/running/fetch")]
+async fn fetch_running(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, FETCH_MAX, node.config.body_timeout, &mut memory).await?;
+    let Object(WantedImage { image, digests }) = serde_json::from_slice(&body)
+        .map_err(|error| refused(format_args!("expected {{\"image\": NAME}}: {error}")))?;
+    let image = ImageReference::parse(&image).map_err(|invalid| refused(format_args!("image: {invalid}")))?;
+    node.consensus.read_barrier().await?;
+    node.running.store(&image, &digests).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Lists the images of pods and workloads that could not start again if these documents were applied. Applies nothing.
+#[utoipa::path(
+    request_body(content = String, content_type = "application/yaml", description = "As for applying them"),
+    responses((status = 200, body = StoppedImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
+)]
+#[post("/api/v1/running/preview")]
+async fn preview_documents(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let documents = documents_in(&node, &request, payload).await?;
+    let freshness = node.catch_up().await?;
+    let stopped = node.running.stopped_by(documents).await?;
+    Ok(at_revision(node.consensus.applied_index(), freshness, &StoppedImages { stopped }))
+}

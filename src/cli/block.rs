@@ -1,0 +1,169 @@
+//! `flotilla block` and `unblock`: stop an image everywhere, and lift that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_storage::Digest;
+use reqwest::Method;
+
+use super::api::{self, Node};
+use super::confirm;
+use super::documents::{change, show_changes, texts};
+use super::output::{complain, counted, say};
+use crate::api::audit::AuditRecords;
+use crate::api::blocks::{BlockPlan, BlockedPlace};
+use crate::documents::block::{self, Block, has_registry, one_image};
+use crate::values::text::bare;
+
+/// How many digests one search of the audit log names.
+const SEARCHED_TOGETHER: usize = 40;
+
+/// Stop an image everywhere: no pulls, no new pods, and it is not fetched again.
+///
+/// Blocks all manifests that the tag has had, with all platforms, under every name. They are kept as evidence. The command
+/// shows what it would stop, and asks. The exit status is 1 if a node has not confirmed the block, or if the upstream did not say
+/// what the tag names now: then run it again. `flotilla get block` prints all blocks.
+///
+/// Example: `flotilla block docker.io/aquasec/trivy:0.69.4 --reason CVE-2026-33634`
+#[derive(Debug, clap::Args)]
+pub(super) struct BlockCommand {
+    /// The image as in a pod, or a repository of this registry; with a tag or a digest
+    #[arg(value_parser = image)]
+    image: String,
+
+    /// Why it is blocked. Everybody who is refused reads this
+    #[arg(long, value_name = "TEXT", value_parser = block::reason)]
+    reason: String,
+
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+
+    /// Only show what would be stopped
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+/// Lift the block of an image.
+#[derive(Debug, clap::Args)]
+pub(super) struct Unblock {
+    /// The image as it was blocked, or the name of the block, as in a refusal
+    image: String,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+fn image(text: &str) -> Result<String, String> {
+    one_image(text).map(|_| bare(text).to_owned())
+}
+
+impl BlockCommand {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        api::run(self.block())
+    }
+
+    async fn block(&self) -> anyhow::Result<ExitCode> {
+        let fill = |request: reqwest::RequestBuilder| request.query(&[("image", &self.image)]).timeout(api::PATIENCE);
+        let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
+        let plan: BlockPlan = api::accepted(answer).await?.json().await?;
+        self.show(&plan).await;
+        if self.dry_run {
+            return Ok(ExitCode::SUCCESS);
+        }
+        if !self.yes {
+            let answer = confirm::ask("Block it?", false).await?;
+            ensure!(answer.context("Nothing was blocked: add --yes to block this")?, "Nothing was blocked");
+        }
+        let text = Block::write(&plan.image, &self.reason, &plan.digests);
+        // The same text changes nothing, so it may be sent again while a leader is elected.
+        let answer = api::patiently(async || {
+            let put = self
+                .node
+                .open(Method::PUT, "/api/v1/documents", |request| request.timeout(api::PATIENCE).body(text.clone()));
+            api::succeeded(put.await.map_err(api::Failure::Temporary)?).await
+        });
+        show_changes(answer.await?).await?;
+        say("Blocked on all nodes: no pulls, no new pods, and it is not fetched again.");
+        plan.incomplete.map_or(Ok(ExitCode::SUCCESS), |reason| bail!("{reason}. Run this again later"))
+    }
+
+    async fn show(&self, plan: &BlockPlan) {
+        say(format_args!("{}: {}", plan.image, counted(plan.digests.len(), "manifest")));
+        for BlockedPlace { repository, digest, tags } in &plan.places {
+            let names = if tags.is_empty() { String::new() } else { format!(":{}", tags.join(", ")) };
+            let how = if plan.digests.contains(digest) { "" } else { " (another index with one of them)" };
+            say(format_args!("  {:.19}…  {repository}{names}{how}", digest.to_string()));
+        }
+        for digest in plan.digests.iter().filter(|digest| plan.places.iter().all(|place| place.digest != **digest)) {
+            say(format_args!("  {:.19}…  not stored here", digest.to_string()));
+        }
+        plan.used_by.iter().for_each(|user| say(format_args!("  used by    {user}")));
+        match self.pulls(&plan.digests).await {
+            Ok(pulls) => pulls.iter().for_each(|line| say(format_args!("  pulled by  {line}"))),
+            Err(error) => complain(format_args!("warning: it is unknown who pulled it: {error:#}")),
+        }
+        say("A block cannot stop");
+        plan.gaps.iter().for_each(|gap| say(format_args!("  - {gap}")));
+    }
+
+    /// A line for each client that got one of these manifests, by the audit log.
+    async fn pulls(&self, digests: &BTreeSet<Digest>) -> anyhow::Result<Vec<String>> {
+        let (mut times, mut is_cut, mut unreachable) = (BTreeMap::<_, Vec<String>>::new(), false, BTreeSet::new());
+        for some in Vec::from_iter(digests).chunks(SEARCHED_TOGETHER) {
+            let query: Vec<_> = some.iter().map(|digest| format!("digest={digest}")).collect();
+            let (found, _): (AuditRecords, _) =
+                self.node.get(&format!("/api/v1/audit?action=read&{}", query.join("&"))).await?;
+            is_cut |= found.is_cut;
+            unreachable.extend(found.unreachable);
+            for record in
+                found.records.into_iter().filter(|record| record.status < 400 && record.path.contains("/manifests/"))
+            {
+                times.entry(record.who.into_owned()).or_default().push(record.time.into_owned());
+            }
+        }
+        let line = |(who, times): (String, Vec<String>)| {
+            format!(
+                "{who}, {} since {:.16}",
+                counted(times.len(), "request"),
+                times.iter().min().map_or("", String::as_str)
+            )
+        };
+        let earlier = is_cut.then(|| "perhaps others before: see `flotilla audit --digest`".to_owned());
+        let unknown = unreachable.into_iter().map(|name| format!("perhaps others: {name} did not answer"));
+        Ok(times.into_iter().map(line).chain(earlier).chain(unknown).collect())
+    }
+}
+
+impl Unblock {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        api::run(self.unblock()).map(|()| ExitCode::SUCCESS)
+    }
+
+    async fn unblock(&self) -> anyhow::Result<()> {
+        let (asked, texts) = (bare(&self.image), texts(&self.node, Some("block"), None).await?);
+        let full = one_image(asked).map(|image| image.to_string()).unwrap_or_default();
+        let is_named = |block: &Block| {
+            block.name == asked.trim_start_matches("block/")
+                || block.image == asked
+                || (has_registry(&block.image) && block.image == full)
+        };
+        let (lifted, kept): (Vec<_>, Vec<_>) =
+            texts.iter().filter_map(|text| Block::parse(text).ok()).partition(is_named);
+        ensure!(!lifted.is_empty(), "no block has this name or image; `flotilla get block` prints all");
+        for Block { name, .. } in &lifted {
+            change(&self.node, Method::DELETE, &format!("/api/v1/documents/block/{name}"), |request| request).await?;
+        }
+        let overlaps = |other: &&Block| {
+            lifted.iter().flat_map(|block| &block.digests).any(|digest| other.digests.contains(digest))
+        };
+        for Block { name, image, .. } in kept.iter().filter(overlaps) {
+            complain(format_args!("warning: block/{name} ({image}) still stops some of its manifests"));
+        }
+        Ok(())
+    }
+}

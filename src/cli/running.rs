@@ -1,0 +1,96 @@
+//! `flotilla running`: what runs in Kubernetes, and whether it could start again.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use reqwest::{Method, StatusCode};
+
+use super::api::{self, Query};
+use super::output::{complain, table};
+use crate::api::running::WantedImage;
+use crate::documents::image_reference::ImageReference;
+use crate::running::{RunningImage, RunningImages};
+use crate::values::registry_host::registry_of;
+
+/// List the images of all pods and workloads, and whether they would start if every other registry were down.
+///
+/// An image would start if all its layers for the platforms of the machines are stored here, machines pull it from here, and
+/// policies admit it.
+#[derive(Debug, clap::Args)]
+pub(super) struct RunningCommand {
+    /// First store what is missing of cached images, one after the other. If an upstream limits pulls, its other images are left
+    /// for the next run, and the exit status is 1
+    #[arg(long)]
+    fetch: bool,
+
+    /// A registry, such as docker.io, whose images your machines pull from here although the chart has not set that up. May be
+    /// repeated
+    #[arg(long, value_name = "REGISTRY", value_parser = |text: &str| registry_of(text).map_err(|invalid| invalid.to_string()))]
+    mirrored: Vec<String>,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+impl RunningCommand {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        api::run(async {
+            let is_fetched = !self.fetch || self.fetch(&self.list().await?.images).await?;
+            let found = self.list().await?;
+            found.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+            self.query.show(&found, text)?;
+            Ok(if is_fetched { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        })
+    }
+
+    async fn list(&self) -> anyhow::Result<RunningImages> {
+        let mirrored: Vec<_> = self.mirrored.iter().map(|registry| ("mirrored", registry)).collect();
+        let answer = self
+            .query
+            .node
+            .open(Method::GET, "/api/v1/running", |request| request.query(&mirrored).timeout(api::PATIENCE));
+        Ok(api::accepted(answer.await?).await?.json().await?)
+    }
+
+    /// Returns whether all of them could be fetched.
+    async fn fetch(&self, images: &[RunningImage]) -> anyhow::Result<bool> {
+        let (mut is_complete, mut limiting) = (true, BTreeSet::new());
+        // A policy may only lack a signature.
+        for RunningImage { image, digests, .. } in
+            images.iter().filter(|one| one.cached && (one.missing.is_some() || one.refusal.is_some()))
+        {
+            let registry = ImageReference::parse(image)?.registry;
+            if limiting.contains(&registry) {
+                continue;
+            }
+            complain(format_args!("fetching {image}"));
+            let wanted = WantedImage { image: image.clone(), digests: digests.clone() };
+            let answer =
+                self.query.node.open(Method::POST, "/api/v1/running/fetch", |request| request.json(&wanted)).await?;
+            let status = answer.status();
+            if let Err(error) = api::accepted(answer).await {
+                complain(format_args!("cannot fetch {image}: {error:#}"));
+                is_complete = false;
+            }
+            if status == StatusCode::TOO_MANY_REQUESTS {
+                complain(format_args!("leaving out the other images of {registry}: run this again later"));
+                limiting.insert(registry);
+            }
+        }
+        Ok(is_complete)
+    }
+}
+
+fn text(found: &RunningImages) -> String {
+    let word = |is_so| if is_so { "yes" } else { "no" };
+    let mut table = table(["image", "pods", "source", "stored", "pulled here", "admitted", ""]);
+    for one in &found.images {
+        let answers = [one.missing.is_none(), one.pulled_here, one.refusal.is_none()].map(word);
+        table.add_row(
+            [&*one.image, &one.pods.to_string(), one.origin()].into_iter().chain(answers).chain([&*one.obstacles()]),
+        );
+    }
+    let can_fetch = found.images.iter().any(|one| one.cached && one.missing.is_some());
+    let advice = if can_fetch { "`flotilla running --fetch` stores what is missing of cached images.\n" } else { "" };
+    format!("{}\n{advice}{}", table.trim_fmt(), found.summary())
+}

@@ -1,0 +1,178 @@
+//! The documents `block/NAME`: images that may be neither pulled nor run.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use flotilla_storage::{Algorithm, Digest};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::image_reference::ImageReference;
+use super::{InvalidDocument, yaml};
+use crate::values::name::looks_like_host;
+use crate::values::syntax::or_empty;
+use crate::values::text::bare;
+
+/// The most digests in a block.
+pub(crate) const DIGESTS_MAX: usize = 1000;
+
+/// The longest reason, in characters. Clients get it with each refusal.
+const REASON_MAX: usize = 200;
+
+/// How many characters of the image are part of the name of its block.
+const NAME_CHARS: usize = 40;
+
+/// The document.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Block {
+    #[serde(rename = "kind")]
+    _kind: IgnoredAny,
+    pub(crate) name: String,
+    /// What the operator named: an image as in a pod, or a repository of this registry with a tag or digest.
+    pub(crate) image: String,
+    pub(crate) reason: String,
+    #[serde(deserialize_with = "or_empty")]
+    pub(crate) digests: Vec<Digest>,
+}
+
+impl Block {
+    /// Parses the document.
+    ///
+    /// # Errors
+    /// It is invalid. The message contains the field.
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
+        let mut block: Self = yaml(text)?;
+        let image = one_image(&block.image).map_err(|reason| InvalidDocument(format!("image: {reason}")))?;
+        block.reason = reason(&block.reason).map_err(|reason| InvalidDocument(format!("reason: {reason}")))?;
+        let digests: BTreeSet<_> = block.digests.iter().copied().chain(image.digest).collect();
+        block.digests = digests.into_iter().collect();
+        if block.digests.len() > DIGESTS_MAX {
+            return Err(InvalidDocument(format!("digests: has more than {DIGESTS_MAX} entries; split the block")));
+        }
+        if block.digests.is_empty() && !has_registry(&block.image) {
+            return Err(InvalidDocument(
+                "digests: is empty, so nothing would be blocked; `flotilla block` finds them".into(),
+            ));
+        }
+        Ok(block)
+    }
+
+    /// The text of the block of an image.
+    pub(crate) fn write(image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
+        let (name, list) = (Self::name_for(image), if digests.is_empty() { " []" } else { "" });
+        let mut text =
+            format!("kind: block\nname: {name}\nimage: {}\nreason: {}\ndigests:{list}\n", json!(image), json!(reason));
+        text.extend(digests.iter().map(|digest| format!("- {digest}\n")));
+        text
+    }
+
+    /// The name of the block of an image: its last part for people, and a hash that tells it from similar ones.
+    pub(crate) fn name_for(image: &str) -> String {
+        let last: String = image.rsplit('/').next().unwrap_or(image).to_lowercase().chars().take(NAME_CHARS).collect();
+        let words: Vec<_> =
+            last.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+        format!("{}-{:.8}", words.join("-"), Digest::of(Algorithm::Sha256, image.as_bytes()).hex())
+    }
+}
+
+/// Reads the name of exactly one image.
+///
+/// # Errors
+/// It is invalid, is a pattern, or has neither a tag nor a digest.
+pub(crate) fn one_image(text: &str) -> Result<ImageReference, String> {
+    let text = bare(text);
+    if text.contains(['*', '?', '{']) {
+        return Err("patterns cannot be blocked: name one image, or deny the pattern in a policy".to_owned());
+    }
+    let image = ImageReference::parse(text).map_err(|invalid| invalid.to_string())?;
+    match text.rsplit('/').next().is_some_and(|last| last.contains(':')) {
+        true => Ok(image),
+        false => Err("add a tag or a digest; to stop a whole repository, deny it in a policy".to_owned()),
+    }
+}
+
+/// Whether the name of an image begins with its registry.
+pub(crate) fn has_registry(image: &str) -> bool {
+    image.split_once('/').is_some_and(|(first, _)| looks_like_host(first))
+}
+
+/// Reads the reason for a block.
+///
+/// # Errors
+/// It is empty or too long.
+pub(crate) fn reason(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    match (1..=REASON_MAX).contains(&text.chars().count()) && !text.contains(char::is_control) {
+        true => Ok(text.to_owned()),
+        false => Err(format!("must be a single line of 1 to {REASON_MAX} characters")),
+    }
+}
+
+/// All blocks.
+#[derive(Debug, Default)]
+pub(crate) struct Blocks {
+    pub(crate) all: Vec<Arc<Block>>,
+    by_digest: HashMap<Digest, Arc<Block>>,
+    /// By the full name of their image, with its tag.
+    by_name: HashMap<String, Arc<Block>>,
+}
+
+impl Blocks {
+    pub(crate) fn new(all: Vec<Arc<Block>>) -> Self {
+        let digests = all.iter().flat_map(|block| block.digests.iter().map(|digest| (*digest, block.clone())));
+        let names = all.iter().filter(|block| has_registry(&block.image));
+        let names = names.filter_map(|block| Some((one_image(&block.image).ok()?.to_string(), block.clone())));
+        Self { by_digest: digests.collect(), by_name: names.collect(), all }
+    }
+
+    pub(crate) fn of_digest(&self, digest: &Digest) -> Option<&Arc<Block>> {
+        self.by_digest.get(digest)
+    }
+
+    /// The block of an image's tag. Once the tag `is_resolved` to a digest, that decides: the tag may have moved to a fix.
+    pub(crate) fn of_name(&self, image: &ImageReference, is_resolved: bool) -> Option<&Arc<Block>> {
+        let tagged = ImageReference { digest: None, ..image.clone() };
+        self.by_name.get(&tagged.to_string()).filter(|block| !is_resolved || block.digests.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::documents::parse_all;
+
+    #[test]
+    fn a_written_block_is_a_valid_document_whatever_its_image_is_called() {
+        let digest = Digest::of(Algorithm::Sha256, b"");
+        for image in ["docker.io/aquasec/trivy:0.69.4", "a:_", &format!("[::1]:5000/a__b@{digest}")] {
+            let text = Block::write(image, "says \"no\": #1", &[digest].into());
+            assert_eq!(parse_all(&text).unwrap()[0].name.name(), Block::name_for(image));
+            let block = Block::parse(&text).unwrap();
+            assert_eq!((&*block.image, &*block.reason, block.digests), (image, "says \"no\": #1", vec![digest]));
+        }
+        assert_ne!(Block::name_for("a/app:v1"), Block::name_for("b/app:v1"));
+    }
+
+    #[test]
+    fn a_block_names_one_image_and_stops_something() {
+        for (image, reason, said) in [
+            ("docker.io/a/*:1", "x", "deny the pattern in a policy"),
+            ("reg.example:5000/a", "x", "add a tag or a digest"),
+            ("team/app:v1", "x", "nothing would be blocked"),
+            ("docker.io/a/b:1", " ", "reason: must be a single line"),
+        ] {
+            let refusal = Block::parse(&Block::write(image, reason, &BTreeSet::new())).unwrap_err().to_string();
+            assert!(refusal.contains(said), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn a_blocked_tag_is_denied_by_name_only_while_its_digest_is_unknown() {
+        let text = Block::write("docker.io/library/a:1", "x", &[Digest::of(Algorithm::Sha256, b"")].into());
+        let blocks = Blocks::new(vec![Arc::new(Block::parse(&text).unwrap())]);
+        let is_denied = |image, is_resolved| blocks.of_name(&one_image(image).unwrap(), is_resolved).is_some();
+        assert!(is_denied("a:1", false) && !is_denied("a:1", true) && !is_denied("a:2", false));
+    }
+}

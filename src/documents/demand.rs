@@ -1,0 +1,108 @@
+//! What a policy demands to be signed: the image itself, or a statement about it.
+
+use std::fmt;
+use std::time::Duration;
+
+use flotilla_raft::DocumentName;
+use serde::{Deserialize, Serialize};
+
+use crate::timestamp;
+use crate::values::duration;
+
+/// The type of statement that `cosign sign` makes. Only this one approves an image: CI signs failed scans with the same key.
+pub(crate) const APPROVAL: &str = "https://sigstore.dev/cosign/sign/v1";
+
+/// The types for which `cosign attest --type` has short names.
+const SHORT_NAMES: [(&str, &str); 10] = [
+    ("vuln", "https://cosign.sigstore.dev/attestation/vuln/v1"),
+    ("custom", "https://cosign.sigstore.dev/attestation/v1"),
+    ("slsaprovenance", "https://slsa.dev/provenance/v0.2"),
+    ("slsaprovenance02", "https://slsa.dev/provenance/v0.2"),
+    ("slsaprovenance1", "https://slsa.dev/provenance/v1"),
+    ("spdx", "https://spdx.dev/Document"),
+    ("spdxjson", "https://spdx.dev/Document"),
+    ("cyclonedx", "https://cyclonedx.org/bom"),
+    ("link", "https://in-toto.io/Link/v1"),
+    ("openvex", "https://openvex.dev/ns"),
+];
+
+/// The requirement `attested`, as it is written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Attested {
+    /// The type of the statement's predicate.
+    #[serde(rename = "type")]
+    kind: String,
+    /// One of these must have signed it.
+    by: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    max_age: Option<String>,
+}
+
+/// A statement about an image that one of some signers must have made.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Demand {
+    pub(crate) signers: Vec<String>,
+    /// The type of its predicate.
+    pub(crate) kind: String,
+    pub(crate) max_age: Option<Duration>,
+}
+
+impl Demand {
+    /// Reads the requirement `signed`.
+    ///
+    /// # Errors
+    /// It is invalid. The message begins with the field.
+    pub(super) fn signed(signers: Vec<String>) -> Result<Self, String> {
+        Ok(Self { signers: names("signed", signers)?, kind: APPROVAL.to_owned(), max_age: None })
+    }
+
+    /// Reads the requirement `attested`.
+    ///
+    /// # Errors
+    /// As [`Demand::signed`].
+    pub(super) fn attested(Attested { kind, by, max_age }: Attested) -> Result<Self, String> {
+        let max_age = max_age
+            .as_deref()
+            .map(duration::parse)
+            .transpose()
+            .map_err(|error| format!("attested.max_age: {error}"))?;
+        if max_age.is_some_and(|age| age.is_zero()) {
+            return Err("attested.max_age: must be greater than 0".to_owned());
+        }
+        let kind = statement_type(&kind).map_err(|reason| format!("attested.type: {reason}"))?;
+        Ok(Self { signers: names("attested.by", by)?, kind, max_age })
+    }
+}
+
+/// Reads the type of a statement: a URI, or one of cosign's short names.
+///
+/// # Errors
+/// It is neither.
+pub(crate) fn statement_type(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    match SHORT_NAMES.iter().find(|(short, _)| *short == text) {
+        Some((_, uri)) => Ok((*uri).to_owned()),
+        None if reqwest::Url::parse(text).is_ok() => Ok(text.to_owned()),
+        None => Err(format!("expected a URI, or one of {}", SHORT_NAMES.map(|(short, _)| short).join(", "))),
+    }
+}
+
+fn names(field: &str, signers: Vec<String>) -> Result<Vec<String>, String> {
+    match signers.iter().find(|name| format!("signer/{name}").parse::<DocumentName>().is_err()) {
+        Some(odd) => Err(format!("{field}: {odd:.60} cannot be the name of a signer")),
+        None if signers.is_empty() => Err(format!("{field}: name at least one signer")),
+        None => Ok(signers),
+    }
+}
+
+impl fmt::Display for Demand {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind.as_str() {
+            APPROVAL => out.write_str("signature")?,
+            kind => write!(out, "attestation of type {kind}")?,
+        }
+        write!(out, " by {}", self.signers.join(" or "))?;
+        self.max_age.map_or(Ok(()), |age| write!(out, " from the last {}", timestamp::duration(age)))
+    }
+}

@@ -1,0 +1,193 @@
+//! What runs in a Kubernetes cluster, on which platforms, and how much of it this registry controls.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, ensure};
+use flotilla_storage::Digest;
+use serde_json::Value;
+
+use super::objects::{WITH_IMAGES, each_object, items};
+use super::{ANSWER_LIMIT, Kubernetes};
+
+/// The most different images in a survey.
+const IMAGES_MAX: usize = 100_000;
+
+/// The state of a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// By their names, as workloads write them.
+    pub(crate) images: BTreeMap<String, Usage>,
+    /// The registries whose images the chart's `node-setup` has machines pull from this one.
+    pub(crate) mirrored: BTreeSet<String>,
+    /// Whether it keeps them from asking those registries instead.
+    pub(crate) has_no_fallback: bool,
+    /// On how many machines it does not run yet.
+    pub(crate) not_set_up: u64,
+    pub(crate) webhook: WebhookReach,
+}
+
+/// What uses an image.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    /// The number of pods in each namespace that names it.
+    pub(crate) pods: BTreeMap<String, u64>,
+    /// Such as `Deployment shop/api`.
+    pub(crate) workloads: BTreeSet<String>,
+    /// The manifests that its pods run.
+    pub(crate) digests: BTreeSet<Digest>,
+}
+
+/// Which pods the validating webhook sees.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum WebhookReach {
+    /// The chart did not install this registry, so the name of the webhook's configuration is not known.
+    #[default]
+    Unknown,
+    None,
+    All {
+        /// The namespaces that are left out.
+        except: BTreeSet<String>,
+        /// Whether pods are admitted while no node answers.
+        fails_open: bool,
+    },
+}
+
+impl WebhookReach {
+    /// Whether policies and blocks may apply to the pods of a namespace.
+    pub(crate) fn includes(&self, namespace: &str) -> bool {
+        match self {
+            Self::Unknown => true,
+            Self::None => false,
+            Self::All { except, .. } => !except.contains(namespace),
+        }
+    }
+}
+
+impl Kubernetes {
+    /// Lists the images of all pods and workloads. `release` is the name of this installation, if it is one.
+    ///
+    /// # Errors
+    /// The API server does not answer, or refuses.
+    pub(crate) async fn survey(&self, release: Option<&str>) -> anyhow::Result<Survey> {
+        let mut survey = Survey::default();
+        let node_setup = release.map(|release| format!("{}/{release}-node-setup", self.client.default_namespace()));
+        for (path, kind, place) in WITH_IMAGES {
+            each_object(&self.client, path, |object| {
+                let spec = object.pointer(place).unwrap_or(&Value::Null);
+                if kind == "DaemonSet" && node_setup.as_ref() == Some(&name_of(object)) {
+                    survey.add_node_setup(spec, &object["status"]);
+                }
+                survey.add(kind, object, spec);
+                ensure!(survey.images.len() <= IMAGES_MAX, "more than {IMAGES_MAX} images are in use");
+                Ok(())
+            })
+            .await?;
+        }
+        if let Some(release) = release {
+            survey.webhook = self.webhook_reach(release).await?;
+        }
+        Ok(survey)
+    }
+
+    /// The platforms of the machines, such as `linux/amd64`.
+    ///
+    /// # Errors
+    /// As [`Kubernetes::survey`].
+    pub(crate) async fn platforms(&self) -> anyhow::Result<Vec<String>> {
+        let mut platforms = BTreeSet::new();
+        each_object(&self.client, "/api/v1/nodes", |node| {
+            let label = |name: &str| node["metadata"]["labels"][name].as_str();
+            let both = label("kubernetes.io/os").zip(label("kubernetes.io/arch"));
+            platforms.extend(both.map(|(os, architecture)| format!("{os}/{architecture}")));
+            Ok(())
+        })
+        .await?;
+        Ok(platforms.into_iter().collect())
+    }
+
+    async fn webhook_reach(&self, release: &str) -> anyhow::Result<WebhookReach> {
+        let path = format!("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations/{release}");
+        let found = self.client.request::<Value>(http::Request::get(&path).body(Vec::new())?);
+        let found =
+            match tokio::time::timeout(ANSWER_LIMIT, found).await.with_context(|| format!("{path}: no answer"))? {
+                // The chart only grants the permission together with the webhooks.
+                Err(kube::Error::Api(refused)) if matches!(refused.code, 403 | 404) => return Ok(WebhookReach::None),
+                found => found.context(path)?,
+            };
+        let webhook = &found["webhooks"][0];
+        let excludes = |term: &&Value| term["key"] == "kubernetes.io/metadata.name" && term["operator"] == "NotIn";
+        let except = items(&webhook["namespaceSelector"]["matchExpressions"]).filter(excludes);
+        let except =
+            except.flat_map(|term| items(&term["values"])).filter_map(Value::as_str).map(str::to_owned).collect();
+        Ok(WebhookReach::All { except, fails_open: webhook["failurePolicy"] == "Ignore" })
+    }
+}
+
+impl Survey {
+    fn add(&mut self, kind: &str, object: &Value, spec: &Value) {
+        if !can_start(kind, object) {
+            return;
+        }
+        let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+        let containers = ["containers", "initContainers"].into_iter().flat_map(|list| items(&spec[list]));
+        let containers = containers.map(|container| (&container["image"], digest_of(object, &container["name"])));
+        let volumes = items(&spec["volumes"]).map(|volume| (&volume["image"]["reference"], None));
+        let mut counted = BTreeSet::new();
+        for (text, running) in containers.chain(volumes) {
+            let Some(text) = text.as_str() else { continue };
+            // The webhook adds a digest to the tag in a template. A new pod would be made from that tag.
+            let (name, pinned) = match text.split_once('@') {
+                Some((name, digest)) if is_owned(object) && self.images.contains_key(name) => {
+                    (name, digest.parse().ok())
+                }
+                _ => (text, None),
+            };
+            let usage = self.images.entry(name.to_owned()).or_default();
+            usage.digests.extend(running.into_iter().chain(pinned));
+            *usage.pods.entry(namespace.to_owned()).or_default() += u64::from(kind == "Pod" && counted.insert(name));
+            if kind != "Pod" {
+                usage.workloads.insert(format!("{kind} {}", name_of(object)));
+            }
+        }
+    }
+
+    fn add_node_setup(&mut self, spec: &Value, status: &Value) {
+        let arguments = || items(&spec["containers"][0]["args"]).filter_map(Value::as_str);
+        self.mirrored
+            .extend(arguments().filter_map(|argument| argument.strip_prefix("--registry=")).map(str::to_owned));
+        self.has_no_fallback = arguments().any(|argument| argument == "--no-fallback");
+        let count = |field: &str| status[field].as_u64().unwrap_or(0);
+        self.not_set_up = count("desiredNumberScheduled").saturating_sub(count("numberReady"));
+    }
+}
+
+/// Whether an object runs, or says what will run. Deployments keep ReplicaSets of long ago, and CronJobs their old Jobs.
+fn can_start(kind: &str, object: &Value) -> bool {
+    let has_ended = |condition: &Value| {
+        condition["status"] == "True" && (condition["type"] == "Complete" || condition["type"] == "Failed")
+    };
+    match kind {
+        "Pod" => !matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")),
+        "ReplicaSet" => !items(&object["metadata"]["ownerReferences"])
+            .any(|owner| owner["kind"] == "Deployment" || object["spec"]["replicas"] == 0),
+        "Job" => !is_owned(object) && !items(&object["status"]["conditions"]).any(has_ended),
+        _ => true,
+    }
+}
+
+fn is_owned(object: &Value) -> bool {
+    items(&object["metadata"]["ownerReferences"]).next().is_some()
+}
+
+/// `NAMESPACE/NAME`
+fn name_of(object: &Value) -> String {
+    let field = |name: &str| object["metadata"][name].as_str().unwrap_or_default();
+    format!("{}/{}", field("namespace"), field("name"))
+}
+
+/// The manifest that a container of a pod runs, once it has been pulled.
+fn digest_of(pod: &Value, container: &Value) -> Option<Digest> {
+    let mut all =
+        ["containerStatuses", "initContainerStatuses"].into_iter().flat_map(|list| items(&pod["status"][list]));
+    all.find(|status| status["name"] == *container)?["imageID"].as_str()?.split_once('@')?.1.parse().ok()
+}

@@ -1,0 +1,176 @@
+//! What runs in Kubernetes, and whether it could start again: joins the images of pods and workloads with the contents of the
+//! repositories and the decisions of admission.
+
+mod report;
+mod stored;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_raft::Tasks;
+use flotilla_storage::Digest;
+use parking_lot::Mutex;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::admission::Admission;
+use crate::admission::preview::{Assumption, Placed};
+use crate::documents::Document;
+use crate::documents::image_reference::ImageReference;
+use crate::http::error::{Code, HttpError};
+use crate::kubernetes::Kubernetes;
+use crate::kubernetes::survey::Survey;
+use crate::oci::Oci;
+use crate::oci::extract::Reference;
+use crate::oci::platform::Platform;
+use crate::upstream::Fetcher;
+pub(crate) use report::{RunningImage, RunningImages, StoppedImage, used_by};
+
+/// How often the leader counts the images for the metric. It lists all pods for that.
+const COUNT_EVERY: Duration = Duration::from_secs(10 * 60);
+
+/// Answers questions about what runs. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Running {
+    oci: Arc<Oci>,
+    fetcher: Fetcher,
+    admission: Arc<Admission>,
+    kubernetes: Option<Kubernetes>,
+    /// How many images would start and how many would not, by the last count.
+    counted: Arc<Mutex<Option<[usize; 2]>>>,
+}
+
+impl Running {
+    pub(crate) fn new(
+        oci: Arc<Oci>,
+        fetcher: Fetcher,
+        admission: Arc<Admission>,
+        kubernetes: Option<Kubernetes>,
+    ) -> Self {
+        Self { oci, fetcher, admission, kubernetes, counted: Arc::default() }
+    }
+
+    /// Keeps the metric up to date. Only the chart is sure to have granted the permissions.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        if self.is_connected() && self.oci.config.kubernetes_release.is_some() {
+            tasks.every("running images", COUNT_EVERY, self, |this| async move {
+                if this.leads() { this.images(&[]).await.map(drop) } else { Ok(()) }
+            });
+        }
+    }
+
+    /// Adds the metric. Only the leader has values, so that a sum over all nodes is right.
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let images = Family::<[(&str, &str); 1], Gauge>::default();
+        let counted = self.counted.lock().filter(|_| self.leads());
+        for (count, label) in counted.into_iter().flatten().zip(["true", "false"]) {
+            images.get_or_create(&[("would_start", label)]).set(count as i64);
+        }
+        let help = "Images of pods and workloads, by whether they would start if every other registry were down";
+        registry.register("running_images", help, images);
+    }
+
+    fn leads(&self) -> bool {
+        self.oci.consensus.leader() == Some(self.oci.consensus.node_id())
+    }
+
+    /// Whether this node knows a Kubernetes cluster.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.kubernetes.is_some()
+    }
+
+    fn kubernetes(&self) -> Result<&Kubernetes, HttpError> {
+        let message = "this node does not know a Kubernetes cluster: install it with the chart, or set `kubeconfig`";
+        self.kubernetes.as_ref().ok_or_else(|| HttpError::not_found(Code::Unsupported, message))
+    }
+
+    /// Asks Kubernetes what runs.
+    ///
+    /// # Errors
+    /// 404 without Kubernetes, 503 if it does not answer or refuses.
+    pub(crate) async fn survey(&self) -> Result<Survey, HttpError> {
+        self.kubernetes()?.survey(self.oci.config.kubernetes_release.as_deref()).await.map_err(unknown)
+    }
+
+    /// The platforms of the machines. A cluster that has none at the moment most likely gets those of this node.
+    async fn platforms(&self) -> Result<Vec<Platform>, HttpError> {
+        let own = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
+        let found = self.kubernetes()?.platforms().await.map_err(unknown)?;
+        Ok(if found.is_empty() { vec![own.to_owned()] } else { found })
+    }
+
+    /// Lists the images. Machines pull those of the `mirrored` registries from here, besides those that the chart has set up.
+    ///
+    /// # Errors
+    /// Those of [`Running::survey`], or no decision is possible.
+    pub(crate) async fn images(&self, mirrored: &[String]) -> Result<RunningImages, HttpError> {
+        let (mut survey, platforms) = (self.survey().await?, self.platforms().await?);
+        survey.mirrored.extend(mirrored.iter().cloned());
+        let (placed, rules) = (placed(&survey), self.admission.image_rules().await?);
+        let revision = self.oci.consensus.applied_index();
+        let refusals = self.admission.refusals(placed.clone(), Assumption::Offline).await?;
+        let mut images = Vec::with_capacity(survey.images.len());
+        for (text, usage) in &survey.images {
+            let supply = self.supply(text, &rules, &survey.mirrored, &platforms).await?;
+            let first = placed.partition_point(|(_, image)| image < text);
+            let mut own = placed[first..].iter().zip(&refusals[first..]).take_while(|((_, image), _)| image == text);
+            let refusal =
+                own.find_map(|((namespace, _), refusal)| Some(format!("{} (in {namespace})", refusal.as_ref()?)));
+            images.push(RunningImage::new(text, usage, supply, refusal));
+        }
+        let report = RunningImages::new(revision, platforms, images, &survey);
+        if mirrored.is_empty() {
+            *self.counted.lock() = Some([report.would_start, report.images.len() - report.would_start]);
+        }
+        Ok(report)
+    }
+
+    /// The images that are admitted now, but would not be if these documents were applied.
+    ///
+    /// # Errors
+    /// As [`Running::images`].
+    pub(crate) async fn stopped_by(&self, documents: Vec<Document>) -> Result<Vec<StoppedImage>, HttpError> {
+        let survey = self.survey().await?;
+        let placed = placed(&survey);
+        let before = self.admission.refusals(placed.clone(), Assumption::Applied(Vec::new())).await?;
+        let after = self.admission.refusals(placed.clone(), Assumption::Applied(documents)).await?;
+        let stopped =
+            placed.iter().zip(before.into_iter().zip(after)).filter_map(|((namespace, image), (before, after))| {
+                let used_by = used_by(survey.images.get(image)?, Some(namespace));
+                Some(StoppedImage { image: image.clone(), used_by, refusal: after.filter(|_| before.is_none())? })
+            });
+        Ok(stopped.collect())
+    }
+
+    /// Stores an image for the platforms of all machines, and the manifests that its pods run: the tag may have moved or be gone.
+    ///
+    /// # Errors
+    /// The first of the upstream.
+    pub(crate) async fn store(&self, image: &ImageReference, digests: &BTreeSet<Digest>) -> Result<(), HttpError> {
+        let (rules, platforms) = (self.admission.image_rules().await?, self.platforms().await?);
+        let Some(repository) = rules.repository_of(&image.registry, &image.repository) else { return Ok(()) };
+        let mut result = Ok(());
+        for reference in digests.iter().copied().map(Reference::Digest).chain(Reference::of(image)) {
+            match self.fetcher.store_image(&repository, &reference, &platforms).await {
+                Err(error) if error.is_temporary() => return Err(error.into()),
+                stored => result = result.and(stored),
+            }
+        }
+        Ok(result?)
+    }
+}
+
+/// Each image with each namespace in which the webhook checks it, sorted by image.
+fn placed(survey: &Survey) -> Arc<[Placed]> {
+    let all = survey
+        .images
+        .iter()
+        .flat_map(|(image, usage)| usage.pods.keys().map(|namespace| (namespace.clone(), image.clone())));
+    all.filter(|(namespace, _)| survey.webhook.includes(namespace)).collect()
+}
+
+fn unknown(error: anyhow::Error) -> HttpError {
+    HttpError::unavailable(format!("cannot find out what runs in Kubernetes: {error:#}"))
+}

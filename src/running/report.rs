@@ -1,0 +1,135 @@
+//! What operators are told about the images that run.
+
+use std::collections::BTreeSet;
+
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::stored::ImageSupply;
+use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
+
+/// How many workloads and namespaces are named for an image.
+const USERS_MAX: usize = 10;
+
+/// The images of all pods and workloads.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RunningImages {
+    /// The revision of the data.
+    pub(crate) revision: u64,
+    /// The platforms of the machines, such as `linux/amd64`.
+    pub(crate) platforms: Vec<String>,
+    /// Those that would not start come first.
+    pub(crate) images: Vec<RunningImage>,
+    /// How many of them would start if every other registry were down.
+    pub(crate) would_start: usize,
+    /// What limits these answers.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// An image that runs, or that a workload names.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RunningImage {
+    /// Its name, as workloads write it.
+    pub(crate) image: String,
+    pub(crate) pods: u64,
+    /// Its workloads, and its pods in each namespace.
+    pub(crate) used_by: Vec<String>,
+    /// The manifests that its pods run.
+    #[schema(value_type = Vec<String>)]
+    pub(crate) digests: BTreeSet<Digest>,
+    /// The repository of this registry that its name refers to; null if there is none.
+    pub(crate) repository: Option<String>,
+    /// Whether that repository has an upstream, so that the image can be fetched.
+    pub(crate) cached: bool,
+    /// Why not all of it is stored here for the platforms in use; null if it is.
+    pub(crate) missing: Option<String>,
+    /// Whether machines ask this registry for it.
+    pub(crate) pulled_here: bool,
+    /// Why a new pod would be refused; null if it would be admitted.
+    pub(crate) refusal: Option<String>,
+    /// Whether a new pod would start if every other registry were down.
+    pub(crate) would_start: bool,
+}
+
+/// An image that is admitted now, but would be refused.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct StoppedImage {
+    pub(crate) image: String,
+    /// Its workloads and pods in one namespace.
+    pub(crate) used_by: Vec<String>,
+    /// The policy or block that would refuse it there, and why.
+    pub(crate) refusal: String,
+}
+
+impl RunningImages {
+    pub(super) fn new(revision: u64, platforms: Vec<String>, mut images: Vec<RunningImage>, survey: &Survey) -> Self {
+        images.sort_by_key(|image| image.would_start);
+        let mut warnings = Vec::new();
+        if survey.not_set_up > 0 {
+            warnings.push(format!(
+                "node-setup is not ready on {} of the machines, so they may not pull from here",
+                survey.not_set_up
+            ));
+        }
+        if survey.webhook == WebhookReach::None {
+            warnings.push("the webhooks are not installed, so policies refuse nothing".to_owned());
+        }
+        let would_start = images.iter().filter(|image| image.would_start).count();
+        Self { revision, platforms, images, would_start, warnings }
+    }
+
+    /// The one sentence to read before maintenance.
+    pub(crate) fn summary(&self) -> String {
+        let (total, images) = (self.images.len(), if self.images.len() == 1 { "image" } else { "images" });
+        format!("{} of {total} {images} would start if every other registry were down.", self.would_start)
+    }
+}
+
+impl RunningImage {
+    pub(super) fn new(text: &str, usage: &Usage, supply: ImageSupply, refusal: Option<String>) -> Self {
+        Self {
+            image: text.to_owned(),
+            pods: usage.pods.values().sum(),
+            used_by: used_by(usage, None),
+            digests: usage.digests.clone(),
+            would_start: supply.lack.is_none() && supply.is_pulled_here && refusal.is_none(),
+            repository: supply.repository.map(String::from),
+            cached: supply.is_cached,
+            missing: supply.lack,
+            pulled_here: supply.is_pulled_here,
+            refusal,
+        }
+    }
+
+    /// Where it comes from, in a word or two.
+    pub(crate) fn origin(&self) -> &'static str {
+        match (&self.repository, self.cached) {
+            (None, _) => "elsewhere",
+            (Some(_), true) => "cached",
+            (Some(_), false) => "pushed here",
+        }
+    }
+
+    /// Why it would not start; empty if it would.
+    pub(crate) fn obstacles(&self) -> String {
+        let unasked =
+            (self.repository.is_some() && !self.pulled_here).then_some("machines are not set up to pull it from here");
+        let all: Vec<_> = self.missing.as_deref().into_iter().chain(unasked).chain(self.refusal.as_deref()).collect();
+        all.join("; ")
+    }
+}
+
+/// The workloads that name an image, and its pods: in one namespace, or in all.
+pub(crate) fn used_by(usage: &Usage, namespace: Option<&str>) -> Vec<String> {
+    let workloads =
+        usage.workloads.iter().filter(|name| namespace.is_none_or(|wanted| name.contains(&format!(" {wanted}/"))));
+    let pods = usage.pods.iter().filter(|(name, count)| **count > 0 && namespace.is_none_or(|wanted| wanted == *name));
+    let pods = pods.map(|(name, count)| format!("{count} {} in {name}", if *count == 1 { "pod" } else { "pods" }));
+    let mut all: Vec<_> = workloads.cloned().chain(pods).collect();
+    if all.len() > USERS_MAX {
+        let more = all.split_off(USERS_MAX - 1).len();
+        all.push(format!("{more} more"));
+    }
+    all
+}

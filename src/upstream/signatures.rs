@@ -1,0 +1,98 @@
+//! Fetches the signatures of a cached image, so that admission can check them while its upstream is away.
+
+use std::time::Instant;
+
+use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::{Digest, StorageError};
+use quick_cache::sync::Cache;
+
+use super::running::RunningOnce;
+use super::{Cached, Fetcher, RETRY_EVERY};
+use crate::blocking::blocking;
+use crate::oci::extract::Reference;
+use crate::oci::manifests;
+use crate::remote::RemoteError;
+use crate::signatures::formats::{COUNT_MAX, SIZE_MAX, signatures_in};
+
+/// For how many images the last attempt is remembered, and for how many signatures are fetched at a time.
+const REMEMBERED_MAX: usize = 100_000;
+const RUNNING_MAX: usize = 400;
+
+/// The result of an attempt, and until when it holds.
+type Attempt = (Result<(), RemoteError>, Instant);
+
+/// The images whose signatures have been looked for.
+pub(super) struct FetchedSignatures {
+    attempts: Cache<(RepositoryName, Digest), Attempt>,
+    running: RunningOnce<()>,
+}
+
+impl Default for FetchedSignatures {
+    fn default() -> Self {
+        Self { attempts: Cache::new(REMEMBERED_MAX), running: RunningOnce::up_to(RUNNING_MAX) }
+    }
+}
+
+impl Fetcher {
+    /// Makes sure that a repository has the signatures that its upstream has for a manifest.
+    ///
+    /// # Errors
+    /// Why there may be more.
+    pub(crate) async fn fetch_signatures(
+        &self,
+        repository: &RepositoryName,
+        subject: Digest,
+    ) -> Result<(), RemoteError> {
+        match self.cached(repository)? {
+            Some(cached) => self.signatures_of(&cached, subject).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether there are signers. Without any, the requests would only use up the limit of the upstream.
+    pub(super) fn wants_signatures(&self) -> Result<bool, StorageError> {
+        Ok(!self.0.upkeep.documents().signers(self.0.oci.consensus.registry())?.is_empty())
+    }
+
+    pub(super) async fn signatures_of(&self, cached: &Cached, subject: Digest) -> Result<(), RemoteError> {
+        let key = (cached.repository.clone(), subject);
+        if let Some((result, _)) = self.0.signatures.attempts.get(&key).filter(|(_, until)| *until > Instant::now()) {
+            return result;
+        }
+        let (fetcher, of) = (self.clone(), cached.clone());
+        let attempt = async move {
+            let result = fetcher.fetch_all_signatures(&of, subject).await;
+            let lasts = if result.is_ok() { of.upstream.fresh_for } else { of.upstream.fresh_for.min(RETRY_EVERY) };
+            fetcher.0.signatures.attempts.insert(key, (result.clone(), Instant::now() + lasts));
+            result
+        };
+        self.0.signatures.running.start(cached, &subject.to_string(), attempt).await
+    }
+
+    async fn fetch_all_signatures(&self, cached: &Cached, subject: Digest) -> Result<(), RemoteError> {
+        let referrers = self.list(cached, Some(subject)).await;
+        let digests =
+            referrers.names.iter().take(COUNT_MAX).filter_map(|name| name.parse().ok()).map(Reference::Digest);
+        let tags =
+            [".sig", ".att"].into_iter().filter_map(|suffix| Tag::companion(&subject, suffix)).map(Reference::Tag);
+        let mut result = referrers.error.clone().map_or(Ok(()), Err);
+        for reference in tags.chain(digests) {
+            match self.fetch_signature(cached, &reference).await {
+                Err(error) if error.is_missing() => {}
+                Err(error) if error.is_temporary() => return Err(error),
+                fetched => result = result.and(fetched),
+            }
+        }
+        result
+    }
+
+    async fn fetch_signature(&self, cached: &Cached, reference: &Reference) -> Result<(), RemoteError> {
+        let (digest, record) = self.kept(cached, reference).await?;
+        let manifest = manifests::bytes(&self.0.oci, &digest, &record).await?;
+        let layers = blocking(move || signatures_in(&manifest)).await?;
+        for layer in layers.into_iter().filter(|layer| layer.size <= SIZE_MAX).take(COUNT_MAX) {
+            self.keep_blob(cached, layer.digest).await?;
+        }
+        Ok(())
+    }
+}

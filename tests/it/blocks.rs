@@ -1,0 +1,265 @@
+//! `flotilla block`: no node that has confirmed it serves or admits the image, under any name, and it is kept as evidence.
+
+use std::cell::Cell;
+
+use anyhow::{Result, ensure};
+use chaos_tests::client::{Client, Method, Way};
+use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::image::Image;
+use chaos_tests::signing::Key;
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+use chaos_tests::webhooks::{Hook, pod};
+
+use crate::fixture::{SOON, add, command, each, flotilla, is_error, on_cluster_with, push_index, push_small, succeeds};
+use crate::stand_in::{on_registries, on_registries_with, status};
+use crate::upstreams::settings;
+
+const NAMES: &str = "registry_names: [reg.example]\n";
+
+async fn block(cluster: &Cluster, image: &str) -> Result<String> {
+    succeeds(cluster, &["block", image, "--reason", "CVE-1", "--yes"]).await
+}
+
+async fn is_blocked(client: &Client, path: &str) -> Result<()> {
+    let reply = client.get(path).await?;
+    is_error(&reply, &[403], &["DENIED"])?;
+    ensure!(reply.text().contains("CVE-1"), "{}", reply.text());
+    Ok(())
+}
+
+/// A way to get at an image.
+enum Attempt {
+    Pull(Method, String, &'static [(&'static str, &'static str)]),
+    Pod(String),
+}
+
+#[test]
+fn no_node_serves_or_admits_a_blocked_image_in_any_form_although_the_leader_is_killed() -> Result<()> {
+    on_registries_with(Options { webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
+        let (client, api_server) = (cluster.client(), cluster.api_server()?);
+        client.apply(&settings(&proxy.url, NAMES).replace("fresh_for: 1s", "fresh_for: 1h")).await?;
+        let (earlier, platforms) = push_index(&origin.client(), "tool", "v1", &["amd64", "arm64"]).await?;
+        let revision = client
+            .manifest("hub/tool", "v1")
+            .await?
+            .expect(&[200])?
+            .header("flotilla-revision")
+            .unwrap_or_default()
+            .to_owned();
+        let platform = client.manifest("hub/tool", &platforms[0]).await?.expect(&[200])?;
+        // Somebody has copied one platform, and the upstream has a new version under two tags.
+        let layers = [platform.json()["config"].clone(), platform.json()["layers"][0].clone()];
+        for digest in layers.iter().filter_map(|layer| layer["digest"].as_str()) {
+            client
+                .push_blob("team/copy", &origin.client().get(&format!("/v2/tool/blobs/{digest}")).await?.body, Way::Put)
+                .await?;
+        }
+        client
+            .put_manifest(
+                "team/copy",
+                "ours",
+                platform.header("content-type").unwrap_or_default(),
+                platform.body.clone(),
+            )
+            .await?;
+        let now = Image::random(&mut rand::rng(), &[100]);
+        for tag in ["v1", "latest"] {
+            origin.client().push("tool", tag, &now, Way::Put).await?;
+        }
+        let (done, said) = command(cluster, &["block", "hub.example/tool:v1", "--reason", "CVE-1"]).await?;
+        ensure!(
+            !done && said.contains("4 manifests") && said.contains("team/copy:ours") && said.contains("--yes"),
+            "{said}"
+        );
+        client.manifest("team/copy", "ours").await?.expect(&[200])?;
+
+        let pull = |path: String| Attempt::Pull(Method::GET, format!("/v2/{path}"), &[]);
+        let mut attempts = vec![
+            pull(format!("hub/tool/manifests/v1?revision={revision}")),
+            pull("tool/manifests/v1?ns=hub.example".into()),
+            pull(format!("hub/tool/blobs/{earlier}")),
+            Attempt::Pull(Method::HEAD, "/v2/hub/tool/manifests/v1".into(), &[]),
+            Attempt::Pull(Method::GET, "/v2/hub/tool/manifests/v1".into(), &[("range", "bytes=0-9")]),
+            pull("team/copy/manifests/ours".into()),
+            Attempt::Pod("reg.example/team/copy:ours".into()),
+            Attempt::Pod(format!("quay.io/any/thing:fine@{earlier}")),
+        ];
+        for reference in [":v1".to_owned(), ":latest".to_owned()]
+            .into_iter()
+            .chain([&earlier, &now.digest, &platforms[0], &platforms[1]].map(|digest| format!("@{digest}")))
+        {
+            attempts.push(pull(format!("hub/tool/manifests/{}", &reference[1..])));
+            attempts.extend(
+                ["hub.example/tool", "reg.example/hub/tool"].map(|name| Attempt::Pod(format!("{name}{reference}"))),
+            );
+        }
+        // Whether it got the image; `None` if the node did not say.
+        let attempt = async |number: usize| {
+            let node = number % 3;
+            match &attempts[number / 3 % attempts.len()] {
+                Attempt::Pull(method, path, headers) => {
+                    let status = client.only(node).send(method.clone(), path, headers, "".into()).await.ok()?.status;
+                    (status < 500).then_some((status != 403, path.clone()))
+                }
+                Attempt::Pod(image) => {
+                    let verdict = api_server.call_at(node, Hook::Validate, &pod("any", &[image])).await.ok()?;
+                    Some((!verdict.message.contains("CVE-1"), image.clone()))
+                }
+            }
+        };
+        let (is_confirmed, refused) = (Cell::new(false), Cell::new(0));
+        let trying = async {
+            for number in 0..1_000_000 {
+                let counts = is_confirmed.get();
+                // Until the block, the new version would be fetched: by the tag `latest`, or by its digest.
+                let is_early = !counts && matches!(number / 3 % attempts.len(), 11..14 | 17..20);
+                if !is_early && let Some((got, what)) = attempt(number).await.filter(|_| counts) {
+                    ensure!(!got, "node {} let {what} through", number % 3);
+                    refused.set(refused.get() + 1);
+                }
+                if refused.get() >= 1000 {
+                    return Ok(());
+                }
+            }
+            anyhow::bail!("only {} attempts were answered", refused.get())
+        };
+        let blocking = async {
+            block(cluster, "hub.example/tool:v1").await?;
+            is_confirmed.set(true);
+            until_ok(SOON, "some attempts are refused", async || {
+                (refused.get() > 100).then_some(()).ok_or_else(|| anyhow::anyhow!("few"))
+            })
+            .await?;
+            let leader = cluster.leader().await?;
+            leader.kill();
+            leader.restart()
+        };
+        tokio::try_join!(trying, blocking)?;
+        cluster.wait_ready(SOON).await?;
+        let stored = client.get("/api/v1/images").await?.expect(&[200])?.json()["manifests"].to_string();
+        ensure!(stored.contains(&earlier) && !stored.contains(&now.digest), "it was fetched again: {stored}");
+
+        succeeds(cluster, &["unblock", "hub.example/tool:v1"]).await?;
+        for number in 0..3 * attempts.len() {
+            let answer = attempt(number).await;
+            ensure!(answer.as_ref().is_some_and(|(got, _)| *got), "{answer:?} after the block was lifted");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_blocked_image_is_kept_as_evidence_and_is_blocked_after_a_restore() -> Result<()> {
+    on_registries(async |restored, _, cluster| {
+        let (client, folder) = (cluster.client(), tempfile::tempdir()?);
+        let (first, _) = push_small(cluster, "team/app", "live").await?;
+        let (second, _) = push_small(cluster, "team/app", "live").await?;
+        block(cluster, "team/app:live").await?;
+        // The tag may move to a fix.
+        push_small(cluster, "team/app", "live").await?;
+        client.manifest("team/app", "live").await?.expect(&[200])?;
+        client.push("team/app", "old", &second, Way::Put).await?;
+        let (unblocked, _) = push_small(cluster, "team/app", "other").await?;
+        client.apply("kind: settings\ngarbage_grace: 1s\nhistory: 1s\n---\nkind: retention\nrules: [{repositories: '**', keep_tags: [live]}]").await?;
+        until_ok(SOON, "what is not blocked is deleted", async || {
+            for path in ["/api/v1/retention/run", "/api/v1/gc/run"] {
+                client.post(path).await?.expect(&[200])?;
+            }
+            Ok(client.manifest("team/app", &unblocked.digest).await?.expect(&[404])?)
+        })
+        .await?;
+        is_error(&client.delete(&format!("/v2/team/app/manifests/{}", first.digest)).await?, &[403], &["DENIED"])?;
+        is_error(&client.delete("/api/v1/repositories/team/app").await?, &[403], &["DENIED"])?;
+
+        let archive = folder.path().display().to_string();
+        succeeds(cluster, &["export", &archive]).await?;
+        succeeds(restored, &["import", &archive]).await?;
+        let (client, references) = (restored.client(), [&first.digest, &second.digest, "old"]);
+        let blocked = client.get("/api/v1/documents").await?.json()["versions"][0]["revision"].as_u64();
+        let before = client.get(&format!("/api/v1/images?revision={}", blocked.unwrap_or(0))).await?.expect(&[200])?;
+        ensure!(
+            before.json()["manifests"] == serde_json::json!([]),
+            "images came before their block: {}",
+            before.text()
+        );
+        for reference in references {
+            is_blocked(&client, &format!("/v2/team/app/manifests/{reference}")).await?;
+        }
+        succeeds(restored, &["unblock", "team/app:live"]).await?;
+        for reference in references {
+            let manifest = client.manifest("team/app", reference).await?.expect(&[200])?.json();
+            client.pull_blob("team/app", manifest["layers"][0]["digest"].as_str().unwrap_or_default()).await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_block_names_who_pulled_the_image_and_the_nodes_that_did_not_confirm() -> Result<()> {
+    on_cluster_with(Options { auth: true, ..Options::default() }, async |cluster| {
+        let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
+        let (client, user) = (cluster.client().only(0).logged_in("root", &password), format!("root:{password}"));
+        let image = Image::random(&mut rand::rng(), &[100]);
+        client.push("app", "v1", &image, Way::Put).await?;
+        client.manifest("app", "v1").await?.expect(&[200])?;
+        cluster.node(2).kill();
+        let arguments = ["block", "app:v1", "--reason", "CVE-1", "--yes", "--user", &user];
+        until_ok(SOON, "the pull is in the audit log", async || {
+            let (done, said) = command(cluster, &arguments).await?;
+            ensure!(!done && said.contains(&format!("not confirmed by {}", cluster.node(2).name)), "{said}");
+            ensure!(said.contains("pulled by  user:root, 1 request since"), "{said}");
+            Ok(())
+        })
+        .await?;
+        is_blocked(&client, "/v2/app/manifests/v1").await?;
+        cluster.node(2).restart()?;
+        until_ok(SOON, "all nodes confirm it", async || succeeds(cluster, &arguments).await).await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_tag_whose_upstream_is_away_is_denied_by_name_and_the_command_says_so() -> Result<()> {
+    on_registries(async |_, proxy, cluster| {
+        cluster.client().apply(&settings(&proxy.url, "")).await?;
+        proxy.now(|_| status(503));
+        let (done, said) = command(cluster, &["block", "hub.example/tool:v1", "--reason", "CVE-1", "--yes"]).await?;
+        ensure!(!done && said.contains("Run this again later"), "{said}");
+        let (_, said) = command(cluster, &["policy", "explain", "hub.example/tool:v1", "-n", "any"]).await?;
+        ensure!(said.contains("may not run in any namespace") && said.contains("CVE-1"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn blocks_and_signers_are_refused_until_all_nodes_can_follow() -> Result<()> {
+    let Some(former) = tools::former()? else { return Ok(()) };
+    on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {
+        push_small(cluster, "app", "v1").await?;
+        let upgrade = async |number: usize| {
+            cluster.node(number).stop().await?;
+            cluster.node(number).set_program(&binary()?);
+            cluster.node(number).restart()?;
+            cluster.wait_ready(SOON).await
+        };
+        upgrade(0).await?;
+        let (client, url) = (&each(cluster)[0], &cluster.node(0).url);
+        let signed = "{kind: policy, name: p, mode: warn, default: approve, rules: [{images: ['**'], verb: {require: {signed: [a]}}}]}";
+        let put = async |text: String| {
+            Ok(client.send(Method::PUT, "/api/v1/documents", &[], text.into()).await?.expect(&[503])?)
+        };
+        let arguments = ["block", "app:v1", "--reason", "CVE-1", "--yes", "--url", url];
+        let ((done, said), _, _) =
+            tokio::try_join!(flotilla(&arguments), put(Key::new()?.signer("a")), put(signed.to_owned()))?;
+        ensure!(!done && said.contains("earlier release"), "{said}");
+        upgrade(1).await?;
+        upgrade(2).await?;
+        until_ok(SOON, "the upgrade completes", async || succeeds(cluster, &["cluster", "upgrade"]).await).await?;
+        block(cluster, "app:v1").await?;
+        for client in each(cluster) {
+            is_blocked(&client, "/v2/app/manifests/v1").await?;
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,176 @@
+//! What runs under a real API server of Kubernetes: `flotilla running`, and what `apply` and `block` say about it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use actix_web::HttpResponse;
+use anyhow::{Context as _, Result, ensure};
+use chaos_tests::client::Client;
+use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::kubernetes::Kubernetes;
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+use serde_json::{Value, json};
+
+use crate::fixture::{RUNTIME, SOON, command, push_index, push_small, succeeds};
+use crate::stand_in::{Proxy, on_registries_with, status};
+use crate::upstreams::settings;
+
+/// The architectures of the machines. The images have one more.
+const MACHINES: [&str; 2] = ["amd64", "arm64"];
+
+const NO_LATEST: &str =
+    "{kind: policy, name: strict, mode: enforce, default: approve, rules: [{images: ['**:latest'], verb: deny}]}";
+
+#[test]
+fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is_promised() -> Result<()> {
+    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubeconfig = kubernetes.kubeconfig().display().to_string();
+    let options = Options::with_args(["--kubeconfig", &kubeconfig, "--kubernetes-release", "flotilla"]);
+    on_registries_with(options, async |origin, proxy, cluster| {
+        let client = cluster.client();
+        client.apply(&settings(&proxy.url, "registry_names: [reg.example]\n")).await?;
+        let gone = run_images(&kubernetes, origin, cluster).await?;
+        let said = succeeds(cluster, &["running"]).await?;
+        ensure!(said.ends_with("\n2 of 7 images would start if every other registry were down.\n"), "{said}");
+
+        limits_end_the_fetching(proxy, cluster).await?;
+        let said = until_ok(SOON, "the limit is over", async || {
+            let (done, said) = command(cluster, &["running", "--fetch"]).await?;
+            ensure!(
+                !done && said.contains("cannot fetch hub.example/gone:v1") && said.contains("4 of 7 images"),
+                "{said}"
+            );
+            Ok(said)
+        });
+        said.await?;
+        proxy.now(|_| status(503));
+        let report = client.get("/api/v1/running").await?.expect(&[200])?.json();
+        for image in report["images"].as_array().context("a list")? {
+            let pulled = pull(&client, image["image"].as_str().context("a name")?).await;
+            ensure!(image["would_start"] == pulled.is_ok(), "{image}: {pulled:?}");
+        }
+        pull(&client, &format!("hub.example/gone@{gone}")).await.context("what the pod runs")?;
+        let page = client.get("/ui/running").await?.expect(&[200])?.text();
+        ensure!(page.contains("4 of 7 images") && page.contains("Deployment shop/web"), "{page}");
+        let leader = cluster.client_of(cluster.leader().await?);
+        leader.get("/api/v1/running").await?;
+        ensure!(leader.get("/metrics").await?.text().contains("flotilla_running_images{would_start=\"false\"} 3"));
+
+        let policy = cluster.folder().join("policy.yaml");
+        std::fs::write(&policy, NO_LATEST)?;
+        let said = succeeds(cluster, &["apply", "-f", &policy.display().to_string()]).await?;
+        let stopped: Vec<_> = said.lines().filter(|line| line.contains("could not start again")).collect();
+        let wanted = "flotilla: reg.example/app:latest could not start again (policy strict: denied); used by CronJob shop/nightly";
+        ensure!(stopped == [wanted], "{said}");
+        ensure!(succeeds(cluster, &["running"]).await?.contains("3 of 7 images"));
+        let said = succeeds(cluster, &["block", "hub.example/web:v1", "--reason", "x", "--dry-run"]).await?;
+        for line in [
+            "used by    Deployment shop/web",
+            "used by    1 pod in shop",
+            "without the webhooks: kube-system",
+            "--no-fallback",
+        ] {
+            ensure!(said.contains(line), "{line}: {said}");
+        }
+        Ok(())
+    })
+}
+
+/// Creates machines, and workloads with seven images. Returns the digest of one whose tag the upstream has deleted.
+async fn run_images(kubernetes: &Kubernetes, origin: &Cluster, cluster: &Cluster) -> Result<String> {
+    let mut digests = Vec::new();
+    for repository in ["web", "setup", "gone"] {
+        digests.push(push_index(&origin.client(), repository, "v1", &["amd64", "arm64", "s390x"]).await?.0);
+    }
+    origin.client().delete("/v2/gone/manifests/v1").await?.expect(&[202])?;
+    for tag in ["v1", "latest"] {
+        push_small(cluster, "app", tag).await?;
+    }
+    let object = |version: &str, kind: &str, name: &str, spec: Value| json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "spec": spec});
+    let spec = |image: &str| json!({"containers": [{"name": "a", "image": image}]});
+    let workload = |spec: Value| json!({"selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}}, "spec": spec}});
+    let owned = |mut object: Value, kind: &str| {
+        object["metadata"]["ownerReferences"] =
+            json!([{"apiVersion": "apps/v1", "kind": kind, "name": "web", "uid": "1"}]);
+        object
+    };
+    let mut web = spec("hub.example/web:v1");
+    web["initContainers"] = json!([{"name": "b", "image": "hub.example/setup:v1"}]);
+    let mut job = spec("reg.example/app:latest");
+    job["restartPolicy"] = "Never".into();
+    let mut node_setup = object("apps/v1", "DaemonSet", "flotilla-node-setup", workload(spec("reg.example/app:v1")));
+    node_setup["metadata"]["namespace"] = "default".into();
+    node_setup["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["node-setup", "--registry=hub.example"]);
+    let mut objects = vec![
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}),
+        node_setup,
+        object("apps/v1", "Deployment", "web", workload(web)),
+        owned(object("apps/v1", "ReplicaSet", "old", workload(spec("hub.example/web:v0"))), "Deployment"),
+        owned(object("v1", "Pod", "web", spec(&format!("hub.example/web:v1@{}", digests[0]))), "ReplicaSet"),
+        object(
+            "batch/v1",
+            "CronJob",
+            "nightly",
+            json!({"schedule": "@daily", "jobTemplate": {"spec": {"template": {"spec": job}}}}),
+        ),
+        object("v1", "Pod", "gone", spec("hub.example/gone:v1")),
+        object("v1", "Pod", "deleted", spec("reg.example/app:deleted")),
+        object("v1", "Pod", "foreign", spec("quay.io/some/tool:v1")),
+    ];
+    objects.extend(MACHINES.map(|name| {
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"kubernetes.io/os": "linux", "kubernetes.io/arch": name}}})
+    }));
+    let unchecked = json!({"matchExpressions": [{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system"]}]});
+    objects.push(json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration", "metadata": {"name": "flotilla"},
+        "webhooks": [{"name": "judge.flotilla.dev", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "clientConfig": {"url": "https://127.0.0.1:1"}, "namespaceSelector": unchecked}],
+    }));
+    let created = kubernetes
+        .kubectl_with(
+            &["create", "-f", "-"],
+            &json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string(),
+        )
+        .await?;
+    let status = json!({"status": {"containerStatuses": [{"name": "a", "image": "x", "imageID": format!("hub.example/gone@{}", digests[2])}]}});
+    let patched = kubernetes
+        .kubectl(&["patch", "pod", "gone", "-n", "shop", "--subresource=status", "-p", &status.to_string()])
+        .await?;
+    ensure!(created.done && patched.done, "{} {}", created.err, patched.err);
+    Ok(digests.swap_remove(2))
+}
+
+async fn limits_end_the_fetching(proxy: &Proxy, cluster: &Cluster) -> Result<()> {
+    proxy.now(|_| Some(HttpResponse::TooManyRequests().insert_header(("retry-after", "1")).finish()));
+    let (done, said) =
+        tokio::time::timeout(Duration::from_secs(60), command(cluster, &["running", "--fetch"])).await??;
+    ensure!(
+        !done && said.matches("fetching hub.example").count() == 1 && said.contains("run this again later"),
+        "{said}"
+    );
+    proxy.now(|_| None);
+    Ok(())
+}
+
+/// Pulls an image for all machines, with the requests that containerd sends to a mirror.
+async fn pull(client: &Client, image: &str) -> Result<()> {
+    let (registry, rest) = image.split_once('/').context("a registry")?;
+    let (repository, reference) = rest.split_once(['@', ':']).context("a reference")?;
+    let get = async |path: String| {
+        anyhow::Ok(client.get(&format!("/v2/{repository}/{path}?ns={registry}")).await?.expect(&[200])?.json())
+    };
+    let top = get(format!("manifests/{reference}")).await?;
+    let mut manifests = vec![top.clone()];
+    for entry in top["manifests"].as_array().into_iter().flatten() {
+        if MACHINES.iter().any(|machine| entry["platform"]["architecture"] == *machine) {
+            manifests.push(get(format!("manifests/{}", entry["digest"].as_str().context("a digest")?)).await?);
+        }
+    }
+    let parts = manifests.iter().flat_map(|one| one["layers"].as_array().into_iter().flatten().chain([&one["config"]]));
+    for digest in parts.filter_map(|part| part["digest"].as_str()).collect::<BTreeSet<_>>() {
+        get(format!("blobs/{digest}")).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,288 @@
+//! The traps of signatures at admission, one in each test. `cosign.rs` has the real program.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Result, ensure};
+use chaos_tests::client::{Client, Way};
+use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
+use chaos_tests::signing::{APPROVAL, BUNDLE, EMPTY, Key, attach};
+use chaos_tests::wait::until_ok;
+use chaos_tests::webhooks::{Hook, pod};
+use serde_json::{Value, json};
+
+use crate::fixture::{SOON, on_cluster_with, push_index, push_small, succeeds};
+use crate::stand_in::{on_registries_with, status};
+use crate::upstreams::settings;
+
+const SCAN: &str = "https://cosign.sigstore.dev/attestation/vuln/v1";
+const NAMES: &str = "registry_names: [reg.example]\n";
+const APP: &str = "reg.example/app:v1";
+
+/// A policy for each of the namespaces `signed` and `scanned`.
+pub(crate) const POLICIES: &str = "
+kind: policy
+name: signed
+mode: enforce
+namespaces: [signed]
+default: approve
+rules: [{images: ['**'], verb: {require: {signed: [release, next]}}}]
+---
+kind: policy
+name: scanned
+mode: enforce
+namespaces: [scanned]
+default: approve
+rules: [{images: ['**'], verb: {require: {attested: {type: vuln, by: [release], max_age: 7d}}}}]
+";
+
+/// A node with the signer `release`, and the image `app:v1`.
+struct Signing<'a> {
+    cluster: &'a Cluster,
+    client: Client,
+    key: Key,
+    digest: String,
+}
+
+impl<'a> Signing<'a> {
+    async fn on(cluster: &'a Cluster, settings: &str) -> Result<Self> {
+        let (client, key) = (cluster.client(), Key::new()?);
+        client.apply(&format!("{settings}---\n{}---{POLICIES}", key.signer("release"))).await?;
+        Ok(Self { cluster, client, key, digest: push_small(cluster, "app", "v1").await?.0.digest })
+    }
+
+    async fn admits(&self, namespace: &str, image: &str) -> Result<()> {
+        let verdict = self.cluster.api_server()?.call(Hook::Validate, &pod(namespace, &[image])).await?;
+        ensure!(verdict.allowed, "{}", verdict.message);
+        Ok(())
+    }
+
+    /// The webhook denies the image, and it or `flotilla policy explain` gives this reason.
+    async fn denies(&self, namespace: &str, image: &str, reason: &str) -> Result<()> {
+        let verdict = self.cluster.api_server()?.call(Hook::Validate, &pod(namespace, &[image])).await?;
+        let said = succeeds(self.cluster, &["policy", "explain", image, "-n", namespace]).await?;
+        ensure!(
+            !verdict.allowed && said.contains("may not run") && said.contains(reason),
+            "{reason}: {}\n{said}",
+            verdict.message
+        );
+        Ok(())
+    }
+
+    async fn attest(&self, predicate: &Value) -> Result<()> {
+        attach(&self.client, "app", Some(&self.digest), BUNDLE, &self.key.bundle(&self.digest, SCAN, predicate)?)
+            .await
+            .map(drop)
+    }
+}
+
+fn single() -> Options {
+    Options { nodes: 1, webhooks: true, ..Options::default() }
+}
+
+fn signing(test: impl AsyncFnOnce(&Signing<'_>) -> Result<()>) -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        test(&Signing::on(cluster, &format!("kind: settings\n{NAMES}")).await?).await
+    })
+}
+
+/// A scan that ended so many days from now.
+fn scan(days: i32) -> Value {
+    let (now, span) = (SystemTime::now(), Duration::from_hours(24) * days.unsigned_abs());
+    let time = if days < 0 { now - span } else { now + span };
+    json!({"metadata": {"scanFinishedOn": humantime::format_rfc3339(time).to_string()}})
+}
+
+#[test]
+fn an_attestation_is_not_an_approval() -> Result<()> {
+    signing(async |it| {
+        it.attest(&scan(0)).await?;
+        it.admits("scanned", APP).await?;
+        it.denies("signed", APP, "an attestation does not approve an image").await
+    })
+}
+
+#[test]
+fn no_key_is_taken_from_the_bundle() -> Result<()> {
+    signing(async |it| {
+        Key::new()?.sign(&it.client, "app", &it.digest).await?;
+        it.denies("signed", APP, "signature by an unknown key: does not count").await
+    })
+}
+
+#[test]
+fn a_signature_of_another_image_does_not_count_wherever_it_is_attached() -> Result<()> {
+    signing(async |it| {
+        let (other, _) = push_small(it.cluster, "app", "other").await?;
+        attach(&it.client, "app", Some(&it.digest), BUNDLE, &it.key.bundle(&other.digest, APPROVAL, &json!({}))?)
+            .await?;
+        it.denies("signed", APP, "it is about another image").await
+    })
+}
+
+#[test]
+fn a_signed_index_covers_its_platforms_but_a_signed_platform_not_its_index() -> Result<()> {
+    signing(async |it| {
+        let (index, images) = push_index(&it.client, "app", "multi", &["amd64", "arm64"]).await?;
+        it.key.sign(&it.client, "app", &images[0]).await?;
+        let other = format!("reg.example/app@{}", images[1]);
+        for image in ["reg.example/app:multi", &other] {
+            it.denies("signed", image, "it has no signature by release or next").await?;
+        }
+        it.key.sign(&it.client, "app", &index).await?;
+        it.admits("signed", &other).await
+    })
+}
+
+#[test]
+fn the_type_is_read_from_the_manifest_itself() -> Result<()> {
+    signing(async |it| {
+        // As cosign 3 leaves it in a registry without referrers.
+        let manifest =
+            attach(&it.client, "app", None, BUNDLE, &it.key.bundle(&it.digest, APPROVAL, &json!({}))?).await?;
+        let mut entry = descriptor(OCI_MANIFEST, &manifest);
+        entry["artifactType"] = EMPTY.into();
+        let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [entry]}).to_string();
+        it.client.put_manifest("app", &it.digest.replace(':', "-"), OCI_INDEX, index.into()).await?.expect(&[201])?;
+        it.admits("signed", APP).await
+    })
+}
+
+#[test]
+fn a_full_quota_does_not_prevent_signing() -> Result<()> {
+    signing(async |it| {
+        it.client.apply("kind: retention\nquotas: [{repositories: app, limit: 1MiB}]").await?;
+        let used =
+            it.client.get("/api/v1/repositories").await?.json()["repositories"][0]["bytes"].as_u64().unwrap_or(0);
+        it.client.push_blob("app", &vec![1; (1 << 20) - usize::try_from(used)?].into(), Way::Put).await?;
+        let refused = push_small(it.cluster, "app", "v2").await.err().map(|error| error.to_string());
+        ensure!(refused.as_ref().is_some_and(|reason| reason.contains("quota")), "{refused:?}");
+        it.key.sign(&it.client, "app", &it.digest).await?;
+        it.attest(&json!({"metadata": scan(0)["metadata"], "result": "x".repeat(100_000)})).await?;
+        it.admits("signed", APP).await?;
+        it.admits("scanned", APP).await
+    })
+}
+
+#[test]
+fn the_age_of_an_attestation_is_that_of_its_statement_and_not_of_its_push() -> Result<()> {
+    signing(async |it| {
+        for (predicate, reason) in
+            [(scan(-8), "older than 7d"), (scan(1), "in the future"), (json!({}), "does not say when")]
+        {
+            it.attest(&predicate).await?;
+            it.denies("scanned", APP, reason).await?;
+        }
+        it.attest(&scan(-6)).await?;
+        it.admits("scanned", APP).await
+    })
+}
+
+#[test]
+fn a_key_is_rotated_by_a_second_signer() -> Result<()> {
+    signing(async |it| {
+        let next = Key::new()?;
+        it.key.sign(&it.client, "app", &it.digest).await?;
+        it.client.apply(&next.signer("next")).await?;
+        it.admits("signed", APP).await?;
+        succeeds(it.cluster, &["delete", "signer/release"]).await?;
+        it.denies("signed", APP, "unknown key").await?;
+        next.sign(&it.client, "app", &it.digest).await?;
+        it.admits("signed", APP).await
+    })
+}
+
+#[test]
+fn signatures_of_notation_are_refused_with_the_reason() -> Result<()> {
+    signing(async |it| {
+        attach(&it.client, "app", Some(&it.digest), "application/jose+json", &json!({})).await?;
+        it.denies("signed", APP, "Notation are not supported").await
+    })
+}
+
+#[test]
+fn retention_keeps_the_signatures_in_the_repository_of_a_signer() -> Result<()> {
+    signing(async |it| {
+        it.key.sign(&it.client, "sigs", &it.digest).await?;
+        it.denies("signed", APP, "no signatures here").await?;
+        let (other, _) = push_small(it.cluster, "sigs", "other").await?;
+        let rules = "kind: retention\nrules: [{repositories: sigs, keep_tags: [none]}]";
+        let signer = it.key.signer("release");
+        it.client
+            .apply(&format!("{signer}repository: sigs\n---\nkind: settings\n{NAMES}garbage_grace: 1s\n---\n{rules}"))
+            .await?;
+        until_ok(SOON, "everything else is deleted", async || {
+            for path in ["/api/v1/retention/run", "/api/v1/gc/run"] {
+                it.client.post(path).await?.expect(&[200])?;
+            }
+            Ok(it.client.manifest("sigs", &other.digest).await?.expect(&[404])?)
+        })
+        .await?;
+        it.admits("signed", APP).await?;
+        it.admits("signed", &format!("quay.io/any/name@{}", it.digest)).await
+    })
+}
+
+#[test]
+fn a_signature_whose_copy_is_missing_is_undecided_and_denied() -> Result<()> {
+    signing(async |it| {
+        let bundle = it.key.bundle(&it.digest, APPROVAL, &json!({"padding": "x".repeat(20_000)}))?;
+        attach(&it.client, "app", Some(&it.digest), BUNDLE, &bundle).await?;
+        let file = it.cluster.node(0).blob_file(&sha256(bundle.to_string().as_bytes()));
+        let content = std::fs::read(&file)?;
+        std::fs::remove_file(&file)?;
+        it.denies("signed", APP, "cannot be checked now").await?;
+        std::fs::write(&file, content)?;
+        it.admits("signed", APP).await
+    })
+}
+
+#[test]
+fn the_cache_keeps_signatures_with_their_image_and_an_upstream_that_is_away_leaves_others_undecided() -> Result<()> {
+    on_registries_with(single(), async |origin, proxy, cluster| {
+        let it = Signing::on(cluster, &settings(&proxy.url, NAMES)).await?;
+        let mut images = Vec::new();
+        for tag in ["pulled", "reviewed", "unsigned", "later"] {
+            let image = Image::random(&mut rand::rng(), &[400_000]);
+            origin.client().push("tool", tag, &image, Way::Put).await?;
+            if tag != "unsigned" {
+                let signature = it.key.sign(&origin.client(), "tool", &image.digest).await?;
+                images.push((image, serde_json::from_slice::<Value>(&signature)?["layers"][0]["digest"].clone()));
+            }
+        }
+        let stored = async || anyhow::Ok(it.client.get("/api/v1/images?repository=hub/**").await?.text());
+        it.client.manifest("hub/tool", "pulled").await?.expect(&[200])?;
+        until_ok(SOON, "its signature is fetched", async || {
+            ensure!(stored().await?.contains(&images[0].1.to_string()));
+            Ok(())
+        })
+        .await?;
+        it.admits("signed", "hub.example/tool:reviewed").await?;
+        it.denies("signed", "hub.example/tool:unsigned", "it has no signature").await?;
+
+        proxy.now(|_| status(503));
+        for tag in ["pulled", "reviewed"] {
+            it.admits("signed", &format!("hub.example/tool:{tag}")).await?;
+        }
+        for reference in [":later".to_owned(), format!("@{}", images[2].0.digest)] {
+            it.denies("signed", &format!("hub.example/tool{reference}"), "cannot be checked now").await?;
+        }
+        proxy.now(|_| None);
+        until_ok(SOON, "another attempt succeeds", async || it.admits("signed", "hub.example/tool:later").await)
+            .await?;
+
+        // The signature of `pulled` is the oldest of all, but its image stays in use.
+        it.client.apply("kind: retention\nquotas: [{repositories: hub/**, limit: 1MiB}]").await?;
+        for (image, _) in &images {
+            it.client.manifest("hub/tool", "pulled").await?.expect(&[200])?;
+            it.client.pull_blob("hub/tool", &sha256(&image.blobs[1])).await?;
+        }
+        until_ok(SOON, "an image is evicted", async || {
+            ensure!(!stored().await?.contains(&format!("\"digest\":\"{}\"", images[1].0.digest)));
+            Ok(())
+        })
+        .await?;
+        proxy.now(|_| status(503));
+        it.admits("signed", "hub.example/tool:pulled").await
+    })
+}
