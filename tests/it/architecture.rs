@@ -101,7 +101,7 @@ fn circles(modules: &BTreeMap<Module, String>) -> BTreeMap<Module, BTreeSet<Modu
     for (module, code) in modules {
         for (keyword, base) in [("crate::", &module[..0]), ("super::", &module[..module.len() - 1])] {
             for path in paths_after(keyword, code) {
-                let used: Module = base.iter().cloned().chain(path.split("::").map(str::to_owned)).collect();
+                let used = origin(modules, base.iter().cloned().chain(path.split("::").map(str::to_owned)).collect());
                 let Some(fork) = module.iter().zip(&used).position(|(one, other)| one != other) else { continue };
                 if modules.contains_key(&used[..=fork]) {
                     uses.entry(module[..=fork].to_vec()).or_default().insert(used[..=fork].to_vec());
@@ -115,6 +115,19 @@ fn circles(modules: &BTreeMap<Module, String>) -> BTreeMap<Module, BTreeSet<Modu
         uses.values_mut().for_each(|used| used.retain(|name| *name != lowest));
     }
     uses
+}
+
+/// Follows a path to the file that defines its item, if a folder only passes that on with `pub use`.
+fn origin(modules: &BTreeMap<Module, String>, path: Module) -> Module {
+    let passed_on = path.split_last().and_then(|(item, folder)| {
+        let exports =
+            modules.get(folder)?.split("\npub").filter_map(|rest| rest.split(';').next()?.split_once(" use "));
+        let (file, _) = exports
+            .filter_map(|(_, export)| export.split_once("::"))
+            .find(|(_, items)| items.split([' ', ',', '{', '}', '\n']).any(|name| name == item))?;
+        Some([folder, &[file.to_owned()]].concat())
+    });
+    passed_on.unwrap_or(path)
 }
 
 /// Each file or folder can be understood with what lies below it: none uses a neighbour that uses it.
@@ -132,6 +145,8 @@ fn a_circle_inside_a_folder_is_found() {
     let file = |name: &str, code: &str| (vec!["oci".to_owned(), name.to_owned()], code.to_owned());
     let files = [file("a", "use super::{b, c};"), file("b", "use crate::oci::a::A;"), file("c", "use super::Oci;")];
     assert_eq!(circles(&files.into()).len(), 2);
+    let folder = (vec!["oci".to_owned()], "mod a;\npub(crate) use a::{A, B};".to_owned());
+    assert_eq!(circles(&[folder, file("a", "use super::b;"), file("b", "use super::B;")].into()).len(), 2);
 }
 
 #[test]

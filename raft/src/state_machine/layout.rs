@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Reader, State, keys, long_rows};
-use crate::command::{Outcome, Refusal};
+use super::{Reader, keys, long_rows};
 use crate::member::{NodeId, Seat};
 use crate::wire::{self, Kind};
 
@@ -39,49 +38,4 @@ impl Layout {
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.seats.get(&node).is_some_and(|seat| seat.draining)
     }
-}
-
-/// Sets the zone of a member, from its own configuration.
-pub(super) fn place(state: &mut State<'_>, node: NodeId, zone: &str) -> Applied {
-    if !state.is_member(node) {
-        return Ok(Err(Refusal::NodeUnknown));
-    }
-    let seat = Seat { zone: zone.to_owned(), ..state.layout().seat(node) };
-    seated(state, node, seat)
-}
-
-/// Starts or stops draining a member.
-pub(super) fn drain(state: &mut State<'_>, node: NodeId, draining: bool) -> Applied {
-    if !state.is_member(node) {
-        return Ok(Err(Refusal::NodeUnknown));
-    }
-    if draining {
-        let other = state.layout().seats.iter().find(|(other, seat)| **other != node && seat.draining);
-        if let Some((other, _)) = other {
-            return Ok(Err(Refusal::OtherDraining { node: *other }));
-        }
-        if state.members().len() < 2 {
-            return Ok(Err(Refusal::NobodyRemains));
-        }
-    }
-    let seat = Seat { draining, ..state.layout().seat(node) };
-    seated(state, node, seat)
-}
-
-fn seated(state: &mut State<'_>, node: NodeId, seat: Seat) -> Applied {
-    if state.layout().seat(node) != seat {
-        let mut layout = state.layout().clone();
-        layout.seats.insert(node, seat);
-        layout.revision = state.index();
-        state.put_layout(layout)?;
-    }
-    Ok(Ok(Outcome::Done))
-}
-
-/// The membership has changed: removes the seats of nodes that are no longer members.
-pub(super) fn members_changed(state: &mut State<'_>) -> Result<(), StorageError> {
-    let mut layout = state.layout().clone();
-    layout.seats.retain(|node, _| state.members().contains(node));
-    layout.revision = state.index();
-    state.put_layout(layout)
 }

@@ -16,8 +16,10 @@ mod layout;
 pub(crate) mod long_rows;
 mod manifests;
 mod pulls;
+mod reader;
 mod repositories;
 mod requests;
+mod seats;
 mod sizes;
 mod state;
 mod tags;
@@ -30,9 +32,10 @@ use flotilla_storage::StorageError;
 
 pub(crate) use documents::load_rules;
 pub(crate) use layout::Layout;
-pub(crate) use requests::{Requests, WINDOW as REQUESTS_WINDOW};
+pub(crate) use reader::Reader;
+pub(crate) use requests::WINDOW as REQUESTS_WINDOW;
 pub(crate) use sizes::{all_measured, exceeded, used};
-pub(crate) use state::{Reader, State};
+pub(crate) use state::{Requests, State};
 
 use crate::command::{Answer, Command, Outcome, Proposal, Refusal};
 
@@ -82,8 +85,8 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::MoveTags(changes) => tags::change_all(state, changes),
         Command::TouchBlob { repository, digest } => uses::touch(state, repository, digest),
         Command::CollectUntagged { repository, digests } => manifests::collect_untagged(state, repository, digests),
-        Command::PlaceNode { node, zone } => layout::place(state, *node, zone),
-        Command::DrainNode { node, draining } => layout::drain(state, *node, *draining),
+        Command::PlaceNode { node, zone } => seats::place(state, *node, zone),
+        Command::DrainNode { node, draining } => seats::drain(state, *node, *draining),
         Command::RaiseLevel { level } => {
             // Two leaders may have proposed it, and the level is never lowered.
             if *level > state.level()? {

@@ -7,7 +7,7 @@ use flotilla_storage::StorageError;
 use uuid::Uuid;
 
 use super::journal::{REQUESTS, envelopes};
-use super::{Reader, State, garbage, keys};
+use super::{Reader, Requests, State, garbage, keys};
 use crate::command::{Answer, Proposal, Refusal};
 use crate::wire::{self, Kind};
 
@@ -23,14 +23,6 @@ const FORGET_MAX: usize = 32;
 
 /// How many rows one scan reads.
 const ROWS: usize = 256;
-
-/// The requests that the rows remember. Kept in memory, because almost every lookup finds nothing.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Requests {
-    /// The index at which each request was applied.
-    applied: BTreeMap<Uuid, u64>,
-    floor: u64,
-}
 
 impl Requests {
     /// Loads them from the rows.

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use flotilla_storage::{Digest, PresentRows, Rows, StorageError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use uuid::Uuid;
 
-use super::{Layout, Requests, keys, layout, long_rows};
+use super::{Layout, Reader, keys, long_rows};
 use crate::command::{Proposal, Refusal};
 use crate::level;
 use crate::member::NodeId;
@@ -18,20 +19,20 @@ use crate::records::RepositoryRecord;
 use crate::rules::Rules;
 use crate::wire::{self, Kind};
 
-/// The source of the stored rows.
-pub(crate) trait Reader {
-    /// Reads one row.
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
-    /// Reads up to `limit` rows with the prefix, in key order after `after`.
-    fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError>;
-}
-
 /// After this many rows, an entry deletes nothing more that it finds by itself. So the work for one entry depends on
 /// its command, not on the size of the state.
 const ENTRY_ROWS: usize = 10_000;
 
 /// A key and its stored value.
 pub(super) type Row = (Vec<u8>, Vec<u8>);
+
+/// The requests that the rows remember. Kept in memory, because almost every lookup finds nothing.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Requests {
+    /// The index at which each request was applied.
+    pub(super) applied: BTreeMap<Uuid, u64>,
+    pub(super) floor: u64,
+}
 
 /// The stored rows, and the writes of the commands in one chunk.
 pub(crate) struct State<'a> {
@@ -104,13 +105,16 @@ impl<'a> State<'a> {
         number
     }
 
-    /// The membership has changed.
+    /// The membership has changed. Nodes that are no longer members lose their seats.
     pub(crate) fn set_members(&mut self, members: BTreeSet<NodeId>) -> Result<(), StorageError> {
         if self.members == members {
             return Ok(());
         }
         self.members = members;
-        layout::members_changed(self)
+        let mut layout = self.layout.clone();
+        layout.seats.retain(|node, _| self.members.contains(node));
+        layout.revision = self.index;
+        self.put_layout(layout)
     }
 
     /// The current members.
