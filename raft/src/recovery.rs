@@ -64,7 +64,7 @@ pub async fn read_all(dir: &Path) -> Result<Verified, io::Error> {
 }
 
 /// Whether a majority of the voters that this stopped node knows is running, or starts within this time. The node, whose id
-/// is `own`, counts as well.
+/// is `own`, counts as well if it is a voter.
 ///
 /// # Errors
 /// The data is damaged, or in use by a running node.
@@ -79,7 +79,7 @@ pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Dur
         let asked = others
             .map(|(id, other)| client.call::<_, Pong>(&other.peer_address, Some(*id), Call::Ping, &own, ANSWER_LIMIT));
         let running = join_all(asked).await.iter().filter(|answer| answer.is_ok()).count();
-        if 2 * (running + 1) > voters.len() {
+        if 2 * (running + usize::from(voters.contains(&own))) > voters.len() {
             return Ok(true);
         }
         if began.elapsed() > within {
