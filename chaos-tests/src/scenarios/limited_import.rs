@@ -39,7 +39,7 @@ async fn run(origin: &Cluster, target: &Cluster, tags: usize, pulls: usize) -> R
     for header in LIMITS.into_iter().cycle() {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);
-        let limited = tokio::spawn(limit(listener, origin.node(0).url.clone(), pulls, header));
+        let limited = tokio::spawn(limit(listener, origin.node(0).url.clone(), pulls, before == 0, header));
         let (done, said) = flotilla(&["import", &url, "--url", &target.node(0).url]).await?;
         limited.abort();
         let here = target.client().get("/v2/multi/tags/list").await?.json()["tags"].as_array().map_or(0, Vec::len);
@@ -74,11 +74,18 @@ async fn fill(client: &Client, tags: usize) -> Result<()> {
     pushes.buffer_unordered(16).try_collect().await
 }
 
-/// Redirects to `origin`, except for pulls beyond the limit. Only a GET of a manifest counts as one.
-async fn limit(listener: TcpListener, origin: String, pulls: usize, (name, value): (&'static str, &'static str)) {
+/// Redirects to `origin`, except for pulls beyond the limit. A GET of a manifest counts as one, and with `counts_lookups`,
+/// so does a HEAD.
+async fn limit(
+    listener: TcpListener,
+    origin: String,
+    pulls: usize,
+    counts_lookups: bool,
+    (name, value): (&'static str, &'static str),
+) {
     let pulled = Arc::new(AtomicUsize::new(0));
     let answer = move |request: Request<Incoming>| {
-        let is_pull = request.method() == "GET" && request.uri().path().contains("/manifests/");
+        let is_pull = (counts_lookups || request.method() == "GET") && request.uri().path().contains("/manifests/");
         let response = match is_pull && pulled.fetch_add(1, Ordering::Relaxed) >= pulls {
             true => Response::builder().status(429).header(name, value),
             false => Response::builder().status(307).header("location", format!("{origin}{}", request.uri())),

@@ -55,6 +55,7 @@ struct Present {
     manifests: Mutex<HashSet<(RepositoryName, Digest)>>,
     /// Manifests that are pushed again if the archive has them, because their blobs may be lost.
     suspect: HashSet<(RepositoryName, Digest)>,
+    tags: HashSet<(RepositoryName, Tag)>,
 }
 
 /// What an import needs to know about its source.
@@ -114,7 +115,7 @@ impl Import {
 
     async fn import_all(&self, missing: &Missing) -> anyhow::Result<Changed> {
         let is_registry = self.archive.starts_with("http://") || self.archive.starts_with("https://");
-        let (provider, mut found) = match is_registry {
+        let (provider, found) = match is_registry {
             true => {
                 ensure!(
                     self.into.is_none(),
@@ -132,9 +133,12 @@ impl Import {
         };
         // Before another registry is read, which may take long: without a login, this fails at once.
         let (registry, indexes) = self.present(is_registry).await?;
-        if let Provider::Registry(other) = &provider {
-            found = other.images(&self.repository, indexes).await?;
-        }
+        let mut tags = match &provider {
+            Provider::Registry(other) => other.all_tags(&self.repository, indexes).await?,
+            Provider::Archive(..) => Vec::new(),
+        };
+        // So that each run gets further if the other registry limits its requests.
+        tags.sort_by_cached_key(|tag| registry.tags.contains(tag));
         let (documents, images): (Vec<_>, Vec<_>) = found.into_iter().partition(|entry| entry.media_type == DOCUMENTS);
         if self.everything && documents.is_empty() {
             complain(format_args!("{provider} has no users, access rules, policies or settings"));
@@ -146,7 +150,7 @@ impl Import {
         let mut images: Vec<(Destination, Descriptor)> = images.collect::<anyhow::Result<_>>()?;
         images.retain(|(to, _)| wanted.is_match(to.repository.as_str()));
         ensure!(
-            !images.is_empty() || !missing.is_empty() || self.repository == "**",
+            !images.is_empty() || !tags.is_empty() || !missing.is_empty() || self.repository == "**",
             "{provider} has no image in {}",
             self.repository
         );
@@ -171,9 +175,10 @@ impl Import {
         let media_types = images.iter().map(|(_, image)| (image.digest, image.media_type.clone())).collect();
         let source = ImportSource { provider, media_types: Mutex::new(media_types), missing: missing.clone() };
         let before = registry.manifests.lock().len();
-        let failed = self.copy_all(&source, &registry, &images).await;
+        let tags = tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None));
+        let images = images.into_iter().map(|(to, image)| (to, Some(image))).chain(tags).collect();
+        let images = self.copy_all(&source, &registry, images).await;
         let pushed = registry.manifests.lock().len() - before;
-        images.retain(|(to, image)| !failed.contains(&(to.repository.clone(), image.digest)));
         let changed = self.change_tags(&source.provider, images).await?;
         say(format_args!("Imported {}; changed {}.", counted(pushed, "manifest"), counted(changed.count, "tag")));
         for document in documents {
@@ -189,6 +194,7 @@ impl Import {
         let (mut registry, mut indexes) = (Present::default(), HashMap::new());
         let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
         list_images(&self.node, None, pattern, false, async |page| {
+            registry.tags.extend(page.tags.into_iter().map(|tag| (tag.repository, tag.tag)));
             for ImageManifest { repository, digest, media_type, content, .. } in page.manifests {
                 if let Some(index) = content.as_ref().filter(|_| needs_indexes && is_index(&media_type)) {
                     indexes.insert(digest, STANDARD.decode(index)?.into());
@@ -210,35 +216,55 @@ impl Import {
         Ok((registry, indexes))
     }
 
-    /// Copies images, unless the registry has them. Returns those that are not complete.
+    /// Copies images, unless the registry has them. Returns those that are complete.
+    ///
+    /// A tag of another registry has no descriptor yet. It is only looked up when its turn comes, because a limit on
+    /// requests could otherwise be used up before anything is copied.
     async fn copy_all(
         &self,
         source: &ImportSource,
         registry: &Present,
-        images: &[(Destination, Descriptor)],
-    ) -> HashSet<(RepositoryName, Digest)> {
-        let mut tags = BTreeMap::<(RepositoryName, Digest), Vec<&str>>::new();
-        for (to, image) in images {
-            tags.entry((to.repository.clone(), image.digest)).or_default().extend(to.tag.as_ref().map(Tag::as_str));
-        }
-        let (total, done, reported) = (tags.len(), &Cell::new(0), &Cell::new(Instant::now()));
-        let copies = stream::iter(tags).map(|((repository, digest), tags)| async move {
-            let name = match tags.as_slice() {
-                [] => format!("{repository}@{digest}"),
-                tags => format!("{repository}:{} ({digest})", tags.join(", ")),
+        images: Vec<(Destination, Option<Descriptor>)>,
+    ) -> Vec<(Destination, Descriptor)> {
+        let (total, reported) = (images.len(), &Cell::new(Instant::now()));
+        let outcomes = &Mutex::new(BTreeMap::new());
+        let copies = stream::iter(images).enumerate().map(|(number, (to, image))| async move {
+            let image = match (image, &source.provider, &to.tag) {
+                (None, Provider::Registry(other), Some(tag)) => other.image(&to.repository, tag).await?,
+                (image, ..) => image?,
             };
-            let copied = match source.missing.check_end() {
-                Ok(()) => self.copy(source, registry, &repository, digest, &name).await,
-                end => end,
-            };
-            done.set(done.get() + 1);
+            let key = (to.repository.clone(), image.digest);
+            let is_first = !outcomes.lock().contains_key(&key);
+            if is_first {
+                outcomes.lock().insert(key.clone(), Ok(()));
+                source.media_types.lock().insert(image.digest, image.media_type.clone());
+                let name = name_of(&key, &Vec::from_iter(to.tag.as_ref().map(Tag::as_str)));
+                let copied = match source.missing.check_end() {
+                    Ok(()) => self.copy(source, registry, &to.repository, image.digest, &name).await,
+                    end => end,
+                };
+                outcomes.lock().insert(key, copied);
+            }
+            Some((number, (to, image)))
+        });
+        let copies = copies.buffer_unordered(PUSHES).enumerate().filter_map(|(done, image)| {
             if reported.get().elapsed() > REPORT_EVERY {
-                complain(format_args!("{} of {} done", done.get(), counted(total, "image")));
+                complain(format_args!("{} of {} done", done + 1, counted(total, "image")));
                 reported.set(Instant::now());
             }
-            source.missing.or_note(name, copied).is_none().then_some((repository, digest))
+            future::ready(image)
         });
-        copies.buffer_unordered(PUSHES).filter_map(future::ready).collect().await
+        let images: BTreeMap<_, _> = copies.collect().await;
+
+        let (outcomes, mut failed) = (outcomes.lock(), BTreeMap::<_, (_, Vec<&str>)>::new());
+        let key = |(to, image): &(Destination, Descriptor)| (to.repository.clone(), image.digest);
+        for image in images.values() {
+            if let Some(Err(error)) = outcomes.get(&key(image)) {
+                failed.entry(key(image)).or_insert((error, Vec::new())).1.extend(image.0.tag.as_ref().map(Tag::as_str));
+            }
+        }
+        failed.iter().for_each(|(key, (error, tags))| source.missing.note(name_of(key, tags), error));
+        images.into_values().filter(|image| outcomes.get(&key(image)).is_some_and(Result::is_ok)).collect()
     }
 
     /// Copies an image, and what refers to it, such as signatures.
@@ -467,6 +493,14 @@ impl Import {
         put.await.context("cannot apply the documents")?;
         say("Applied users, access rules, policies and settings.");
         Ok(())
+    }
+}
+
+/// How messages name an image.
+fn name_of((repository, digest): &(RepositoryName, Digest), tags: &[&str]) -> String {
+    match tags {
+        [] => format!("{repository}@{digest}"),
+        tags => format!("{repository}:{} ({digest})", tags.join(", ")),
     }
 }
 

@@ -12,11 +12,11 @@ use flotilla_raft::rules::glob;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, future, stream};
+use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use super::layout::{Descriptor, REFERENCE};
+use super::layout::Descriptor;
 use super::missing::Missing;
 use crate::cli::api::{self, Failure, GaveUp, PATIENCE};
 use crate::documents::upstreams::Upstream;
@@ -25,7 +25,7 @@ use crate::oci::manifest_document::is_index;
 use crate::remote::{Observed, Paged, RemoteClient, RemoteError, RemoteManifest, RemoteReferrer, RemoteRepository};
 use crate::values::credentials::DockerConfig;
 
-/// How many tags are looked up at a time.
+/// How many repositories are listed at a time.
 const LOOKUPS: usize = 16;
 
 /// What the registry fails to provide for this long, while it provides something else, is damaged.
@@ -67,6 +67,12 @@ impl OtherRegistry {
         let url =
             crate::values::url::server(url).map_err(|reason| anyhow!("{reason}; choose images with --repository"))?;
         if let Some(file) = &credentials {
+            // The error would repeat it.
+            let is_login = file.to_str().is_some_and(|text| text.contains(':') && !text.starts_with("env:"));
+            ensure!(
+                !is_login || file.exists(),
+                "--credentials: expected a file that `docker login` wrote, or env:NAME"
+            );
             DockerConfig::read(file).context("--credentials")?;
         }
         let upstream = Upstream::at(&url, credentials);
@@ -80,15 +86,15 @@ impl OtherRegistry {
         })
     }
 
-    /// All tags in the repositories that match a glob. `indexes` are known already.
+    /// All tags in the repositories that match a glob. `indexes` are known already, and are not read again.
     ///
     /// # Errors
     /// The registry has no list of its repositories, or does not answer.
-    pub(super) async fn images(
+    pub(super) async fn all_tags(
         &self,
         pattern: &str,
         indexes: HashMap<Digest, Bytes>,
-    ) -> anyhow::Result<Vec<Descriptor>> {
+    ) -> anyhow::Result<Vec<(RepositoryName, Tag)>> {
         *self.manifests.lock() = indexes;
         let wanted = glob(pattern).with_context(|| format!("{pattern} is not a valid pattern"))?;
         let mut repositories = Vec::new();
@@ -119,11 +125,7 @@ impl OtherRegistry {
             "{self} lists no repository that matches {pattern}. Some registries do not list all: name one with --repository"
         );
         let tags = stream::iter(repositories).map(|name| self.tags(name)).buffer_unordered(LOOKUPS);
-        let tags: Vec<(RepositoryName, Tag)> = tags.flat_map(stream::iter).collect().await;
-        let look = |(repository, tag): (RepositoryName, Tag)| async move {
-            self.missing.or_note(format_args!("{repository}:{tag}"), self.image(&repository, &tag).await)
-        };
-        Ok(stream::iter(tags).map(look).buffer_unordered(LOOKUPS).filter_map(future::ready).collect().await)
+        Ok(tags.flat_map(stream::iter).collect().await)
     }
 
     /// The tags of a repository, as far as they can be listed and imported.
@@ -161,10 +163,10 @@ impl OtherRegistry {
         Ok(Descriptor { media_type: media_type.unwrap_or_default(), digest, size: 0, annotations: BTreeMap::new() })
     }
 
-    /// The image of a tag.
-    async fn image(&self, repository: &RepositoryName, tag: &Tag) -> anyhow::Result<Descriptor> {
-        let annotations = BTreeMap::from([(REFERENCE.to_owned(), format!("{repository}:{tag}"))]);
-        Ok(Descriptor { annotations, ..self.resolve(repository, Reference::Tag(tag.clone())).await? })
+    /// The image of a tag. If it cannot be looked up, that is noted.
+    pub(super) async fn image(&self, repository: &RepositoryName, tag: &Tag) -> Option<Descriptor> {
+        let image = self.resolve(repository, Reference::Tag(tag.clone())).await;
+        self.missing.or_note(format_args!("{repository}:{tag}"), image)
     }
 
     /// What refers to a manifest, such as signatures. If that is unknown, it is noted under the name of the `image`.
