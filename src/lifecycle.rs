@@ -121,7 +121,10 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let ports = Ports::serve(&node, clients, peer_listener).await?;
     match first_policies {
         Ok(None) => {}
-        Ok(Some(policies)) => drop(tokio::spawn(documents::initial_policies::put(consensus.clone(), policies))),
+        Ok(Some(policies)) => {
+            node.tasks
+                .spawn("initial policies", |task| documents::initial_policies::put(consensus.clone(), policies, task));
+        }
         Err(problem) if consensus.is_empty() => return Err(problem),
         // Later starts do not need this file. If the cluster never got a policy, its webhooks deny everything.
         Err(problem) => tracing::error!(reason = format!("{problem:#}"), "cannot read the first policies"),
@@ -267,10 +270,8 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.upkeep.start(&node.tasks);
     node.uploads.start(&node.tasks);
     node.running.start(&node.tasks);
-    {
-        let (consensus, config) = (consensus.clone(), config.clone());
-        tokio::spawn(async move { founding::take_seat(&consensus, &config).await });
-    }
+    node.fetcher.start(&node.tasks);
+    node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
     let began = Instant::now();
     loop {
         if consensus.read_barrier().await.is_ok() {

@@ -30,7 +30,8 @@ pub struct TaskRecord {
     pub has_crashed: bool,
 }
 
-/// The handle with which a running task reports its rounds.
+/// The handle with which a running task reports its rounds. Cheap to clone.
+#[derive(Clone)]
 pub struct Task {
     name: &'static str,
     tasks: Tasks,

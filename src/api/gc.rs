@@ -120,7 +120,9 @@ impl From<CollectError> for HttpError {
         match error {
             CollectError::Propose(error) => error.into(),
             CollectError::Storage(error) => error.into(),
-            CollectError::Kubernetes(_) | CollectError::Document(_) => Self::unavailable(error.to_string()),
+            CollectError::Kubernetes(_) | CollectError::Pulls(_) | CollectError::Document(_) => {
+                Self::unavailable(error.to_string())
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use super::api::{self, Failure, Query};
 use super::input::duration;
 use super::output::{complain, table};
 use crate::api::status::{ClusterStatus, Verdict};
-use crate::health::members::NodeStatus;
+use crate::health::members::{NodeStatus, Role};
 use crate::health::of_members::of_members;
 use crate::health::tasks::TaskStatus;
 use crate::problems::Problem;
@@ -22,11 +22,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 ///
 /// The column `blob files` does not include blobs of up to 12 KiB, which every node stores in the replicated state.
 ///
-/// Exit status: 0 if the cluster is healthy, 1 if it is degraded or has no quorum, 2 if no node answers. Only refused
-/// writes and lost redundancy degrade it; other problems are printed as warnings.
+/// Exit status: 0 if the cluster is healthy, 1 if it is degraded or has no quorum, 2 if no node answers or the login
+/// fails. Only refused writes and lost redundancy degrade it; other problems are printed as warnings.
 #[derive(Debug, clap::Args)]
 pub(super) struct Status {
-    /// Wait up to this long for the cluster to become healthy, such as 10m
+    /// Wait up to this long for the cluster to become healthy, and for new nodes to get their votes, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
 
@@ -61,7 +61,7 @@ impl Status {
         loop {
             let status = self.query.node.page::<ClusterStatus>(path).await.map(|(status, _)| status);
             let is_final = match &status {
-                Ok(status) => status.verdict == Verdict::Healthy,
+                Ok(status) => status.verdict == Verdict::Healthy && !awaits_vote(&status.nodes),
                 Err(failure) => matches!(failure, Failure::Final(_)),
             };
             if is_final || began.elapsed() >= self.wait.unwrap_or_default() {
@@ -69,6 +69,16 @@ impl Status {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
+    }
+}
+
+/// Whether a learner is about to get its vote. Until then, the cluster survives fewer failures than its size suggests.
+fn awaits_vote(nodes: &[NodeStatus]) -> bool {
+    let (learners, voters): (Vec<_>, Vec<_>) =
+        nodes.iter().filter(|node| node.reachable && !node.draining).partition(|node| node.role == Role::Learner);
+    match voters.len() {
+        1 => learners.len() > 1,
+        voters => voters.is_multiple_of(2) && !learners.is_empty(),
     }
 }
 

@@ -172,17 +172,15 @@ fn no_leader(cluster_id: uuid::Uuid) -> String {
 }
 
 /// Records this node's zone in the cluster, unless it is already there.
-pub(crate) async fn take_seat(consensus: &Consensus, config: &Config) {
+pub(crate) async fn take_seat(consensus: Consensus, zone: String, task: flotilla_raft::Task) {
     loop {
         let members = consensus.members();
         match members.iter().find(|member| member.id == consensus.node_id()) {
-            Some(own) if own.seat.zone == config.zone => return,
+            Some(own) if own.seat.zone == zone => return task.succeeded(),
             Some(_) => {
-                let (node, zone) = (consensus.node_id(), config.zone.clone());
+                let (node, zone) = (consensus.node_id(), zone.clone());
                 let placed = consensus.propose(uuid::Uuid::new_v4(), Command::PlaceNode { node, zone }).await;
-                if let Err(problem) = placed {
-                    tracing::warn!(error = %problem, "this node's zone is not recorded in the cluster yet; retrying");
-                }
+                task.report(placed.map(drop));
             }
             // This node has joined, but has not applied that yet.
             None => {}

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use flotilla_raft::{Consensus, DocumentCondition};
+use flotilla_raft::{Consensus, DocumentCondition, Task};
 use uuid::Uuid;
 
 use super::Document;
@@ -31,20 +31,13 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
 }
 
 /// Applies the policies unless the cluster has ever had one. Retries until there is a quorum to decide this.
-pub(crate) async fn put(consensus: Consensus, policies: Vec<Document>) {
+pub(crate) async fn put(consensus: Consensus, policies: Vec<Document>, task: Task) {
     let request_id = Uuid::new_v4();
-    let mut told = String::new();
-    loop {
-        let reason = match put_once(&consensus, request_id, &policies).await {
-            Ok(()) => return,
-            Err(reason) => format!("{reason:#}"),
-        };
-        if reason != told {
-            tracing::warn!(reason, "the initial policies are not in force yet; retrying");
-            told = reason;
-        }
+    while let Err(error) = put_once(&consensus, request_id, &policies).await {
+        task.report(Err(error));
         tokio::time::sleep(PAUSE).await;
     }
+    task.succeeded();
 }
 
 async fn put_once(consensus: &Consensus, request_id: Uuid, policies: &[Document]) -> anyhow::Result<()> {

@@ -6,11 +6,11 @@ pub(crate) mod subscribers;
 
 use std::time::Duration;
 
-use actix_web::web;
 use flotilla_raft::{Consensus, Place, Task, Tasks};
 use flotilla_storage::StorageError;
 use tokio_util::sync::CancellationToken;
 
+use crate::blocking::blocking;
 use subscribers::{RepositoryFilter, Subscribers, Subscription};
 
 /// The maximum number of changes in a batch.
@@ -60,46 +60,46 @@ impl Feed {
     async fn follow(self, consensus: Consensus, task: Task) {
         let mut place = Place::after(consensus.applied_index());
         let mut applied = place.revision;
+        task.succeeded();
         loop {
-            task.succeeded();
             if !consensus.wait_applied(applied + 1, PATIENCE).await {
                 continue;
             }
             applied = consensus.applied_index();
-            match self.subscribers.skip_to(Place::after(applied)) {
-                true => place = Place::after(applied),
-                false => place = self.pass_on(&consensus, place, Place::after(applied)).await,
+            if self.subscribers.skip_to(Place::after(applied)) {
+                place = Place::after(applied);
+            } else if let Err(error) = self.pass_on(&consensus, &mut place, Place::after(applied)).await {
+                task.report(Err(error));
+                tokio::time::sleep(AFTER_ERROR).await;
+                continue;
             }
+            task.succeeded();
         }
     }
 
-    /// Sends the changes between two places, and possibly newer ones. Returns the place that it has reached.
-    async fn pass_on(&self, consensus: &Consensus, mut place: Place, applied: Place) -> Place {
+    /// Sends the changes between two places, and possibly newer ones. Advances `place`.
+    async fn pass_on(&self, consensus: &Consensus, place: &mut Place, applied: Place) -> Result<(), StorageError> {
         loop {
-            let registry = consensus.registry().clone();
+            let (registry, from) = (consensus.registry().clone(), *place);
             // Read the floor after the changes, because some may have been deleted in the meantime.
-            let read = move || Ok((registry.changes(place, BATCH_MAX)?, Place::after(registry.history_floor()?)));
-            let (changes, floor) = match web::block(read).await {
-                Ok(Ok::<_, StorageError>(read)) => read,
-                Ok(Err(_)) | Err(_) => {
-                    tokio::time::sleep(AFTER_ERROR).await;
-                    return place;
-                }
+            let read = move || {
+                Ok::<_, StorageError>((registry.changes(from, BATCH_MAX)?, Place::after(registry.history_floor()?)))
             };
+            let (changes, floor) = blocking(read).await??;
             let is_all = changes.len() < BATCH_MAX;
-            if place < floor {
+            if from < floor {
                 // The next changes have been deleted from the history, for example because the node was down for a long
                 // time.
                 self.subscribers.interrupt();
             }
             for (at, change) in changes {
                 self.subscribers.publish(at, change);
-                place = at;
+                *place = at;
             }
             if is_all {
-                place = place.max(applied);
-                self.subscribers.passed(place);
-                return place;
+                *place = applied.max(*place);
+                self.subscribers.passed(*place);
+                return Ok(());
             }
         }
     }

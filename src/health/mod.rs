@@ -90,7 +90,9 @@ async fn ask(node: &Node, member: &Member) -> Health {
         Err(_) => {
             let (name, remedy) = (&member.record.name, "Try again. If this persists, check its disk and its log");
             let message = format!("{name} did not report in time, so its problems are unknown");
-            Health { problems: vec![Problem::new(ProblemKind::NodeAway, name, message, remedy)], tasks: Vec::new() }
+            let problem =
+                Problem { degrades: member.voter, ..Problem::new(ProblemKind::NodeAway, name, message, remedy) };
+            Health { problems: vec![problem], tasks: Vec::new() }
         }
     }
 }

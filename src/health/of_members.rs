@@ -65,8 +65,10 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
         let remedy = "Run `flotilla node rebuild` on its machine, and restart it".to_owned();
         (ProblemKind::DiskLost, "lost data, because its disk is an older copy", remedy)
     } else if !node.reachable {
-        let remedy =
-            format!("Start it, or check the network. If it is gone for good, run `flotilla node remove {name}`");
+        let remedy = format!(
+            "Start it, or check the network. If it is gone for good, start an empty node with its name and run \
+ `flotilla node replace {name}`, or shrink the cluster with `flotilla node remove {name}`"
+        );
         (ProblemKind::NodeAway, "is unreachable", remedy)
     } else {
         return None;

@@ -1,4 +1,4 @@
-//! Problems that only the node knows which has them.
+//! Problems that only the affected node knows about.
 
 use std::time::Duration;
 
@@ -40,9 +40,8 @@ fn disk(node: &Node) -> Option<Problem> {
     let (free, min_free) = (ByteSize(node.blobs.disk().free_bytes().ok()?), node.config.min_free);
     let remedy = "Enlarge the disk, or delete images: `flotilla repository list --sort size` shows the largest";
     if free < min_free {
-        let message = format!(
-            "pushes are refused, because the disk is nearly full: {free} are free, and `min_free` is {min_free}"
-        );
+        let message =
+            format!("pushes are refused, because the disk is too full: {free} are free, and `min_free` is {min_free}");
         return Some(Problem::new(ProblemKind::DiskFull, &node.config.name, message, remedy).degrading());
     }
     let message = format!("only {free} of disk space are free; below {min_free}, pushes will be refused");

@@ -25,7 +25,7 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     }
     found.extend(node.consensus.upgrade_waits_for().map(|reason| {
         let remedy =
-            "Once all nodes run the new release, `flotilla cluster upgrade` completes it; then none can go back";
+            "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
         Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy)
     }));
     Ok(found)

@@ -74,8 +74,8 @@ async fn collect_orphans(node: Data<Node>) -> impl Responder {
 }
 
 async fn report_pulls(node: Data<Node>) -> impl Responder {
-    node.upkeep.pulls().report(&node.consensus).await;
-    HttpResponse::Ok()
+    let reported = node.upkeep.pulls().report(&node.consensus).await;
+    reported.map(|()| HttpResponse::Ok().finish()).map_err(|error| HttpError::unavailable(error.to_string()))
 }
 
 async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {

@@ -101,7 +101,7 @@ struct OpenProblem {
 impl Problems {
     /// Replaces the list with what was found, and logs what has begun or ended.
     pub(crate) fn update(&self, found: Vec<Problem>, now: Instant) {
-        use ProblemKind::{ClockDiffers, SecretsDiffer, UpgradeWaiting};
+        use ProblemKind::{ClockDiffers, PodsUnchecked, SecretsDiffer, UpgradeWaiting};
         use ProblemKind::{CopiesMissing, CopiesUnchecked, LoginsRefused, NoQuorum, NodeAway, NodeBehind};
         let passing = [
             NoQuorum,
@@ -109,6 +109,7 @@ impl Problems {
             NodeBehind,
             CopiesMissing,
             CopiesUnchecked,
+            PodsUnchecked,
             ClockDiffers,
             SecretsDiffer,
             UpgradeWaiting,

@@ -63,9 +63,11 @@ impl Resolve for Addresses {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
             let addresses: Vec<_> = found.filter(|address| is_named || !is_private(address.ip())).collect();
             if addresses.is_empty() {
-                return Err(
-                    format!("{} has a private address and is not an upstream or its login_url", name.as_str()).into()
-                );
+                return Err(format!(
+                    "{} has a private address; if it is the login server, set login_url in the entry of upstreams",
+                    name.as_str()
+                )
+                .into());
             }
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })

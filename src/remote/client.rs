@@ -1,17 +1,18 @@
 //! Sends one request to another registry: follows its redirects, and logs in if it demands that.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
+use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::redirect::Policy;
 use reqwest::{Method, Response, StatusCode, Url};
 
 use super::addresses::Addresses;
 use super::login::{Authorization, Logins, token_url};
-use super::outages::Outages;
+use super::outages::{Outage, Outages};
 use super::response::{ANSWER_MAX, RESPONSE_TIMEOUT, accepted, read, refused, unreachable};
 use super::{Metrics, RemoteError};
 use crate::documents::upstreams::Upstream;
@@ -41,6 +42,8 @@ pub(crate) struct RemoteClient {
     addresses: Arc<Addresses>,
     is_operator: bool,
     logins: Logins,
+    /// The registries for which the log has said that their credentials are not used.
+    anonymous: Mutex<HashSet<String>>,
     observed: Observed,
 }
 
@@ -83,7 +86,7 @@ impl RemoteClient {
         for upstream in upstreams.iter() {
             http.entry(upstream.ca.clone()).or_insert_with(|| client(upstream));
         }
-        Self { upstreams, http, addresses, is_operator, logins: Logins::new(), observed }
+        Self { upstreams, http, addresses, is_operator, logins: Logins::new(), anonymous: Mutex::default(), observed }
     }
 
     /// Sends a request for a path after `/v2/`.
@@ -92,8 +95,21 @@ impl RemoteClient {
     /// The registry cannot be reached, or refuses.
     pub(super) async fn send(&self, request: &RemoteRequest<'_>, path: &str) -> Result<Response, RemoteError> {
         let result = Box::pin(self.send_with_login(request, path)).await;
-        self.observed.outages.note(request.upstream, &result);
+        self.observed.outages.note(request.upstream, request.image, path, &result);
         result
+    }
+
+    /// Repeats the last failed request to each registry, because clients may only ask other nodes from now on. A registry
+    /// that limits requests gets none.
+    pub(crate) async fn check_outages(&self) {
+        let outages = self.observed.outages.current(&self.upstreams);
+        let repeated = outages.iter().filter(|outage| !outage.error.is_limit()).map(async |outage| {
+            let Outage { upstream, image, path, .. } = outage;
+            let (method, headers, scope) = (Method::HEAD, HeaderMap::new(), format!("repository:{image}:pull"));
+            let result = self.send_with_login(&RemoteRequest { upstream, method, headers, image, scope }, path).await;
+            self.observed.outages.note_repeated(outage, &result);
+        });
+        futures::future::join_all(repeated).await;
     }
 
     async fn send_with_login(&self, request: &RemoteRequest<'_>, path: &str) -> Result<Response, RemoteError> {
@@ -112,11 +128,14 @@ impl RemoteClient {
         if wants_login(&answer) && is_elsewhere(&answer) {
             answer = self.send_anonymously(request, &answer).await?;
         }
-        let unused =
-            if wants_login(&answer) { password(request).await.ok().flatten().and_then(Result::err) } else { None };
-        accepted(answer, upstream, image).await.map_err(|error| match unused {
-            Some(reason) => RemoteError { message: format!("{error} (asked anonymously, because {reason})"), ..error },
-            None => error,
+        let password = if wants_login(&answer) { password(request).await.ok().flatten() } else { None };
+        let is_basic = password.is_some() && matches!(token_url(&answer, None), Ok(None));
+        accepted(answer, upstream, image).await.map_err(|error| match password {
+            Some(Err(reason)) => {
+                RemoteError { message: format!("{error} (asked anonymously, because {reason})"), ..error }
+            }
+            Some(Ok(_)) if is_basic => refused_credentials(upstream),
+            _ => error,
         })
     }
 
@@ -174,7 +193,13 @@ impl RemoteClient {
         refusal: &Response,
     ) -> Result<Option<Authorization>, RemoteError> {
         let failed = |error| self.cannot_log_in(request.upstream, &error);
-        let password = password(request).await.map_err(failed)?.and_then(Result::ok);
+        let password = password(request).await.map_err(failed)?;
+        if let (Some(Err(reason)), registry) = (&password, request.upstream.registry())
+            && self.anonymous.lock().insert(registry.to_owned())
+        {
+            tracing::warn!(upstream = registry, repository = request.image, "pulling anonymously, because {reason}");
+        }
+        let password = password.and_then(Result::ok);
         match token_url(refusal, Some(&request.scope)).map_err(failed)? {
             Some(realm) => self.token(request, realm, password).await.map(Some),
             None => Ok(password),
@@ -198,8 +223,7 @@ impl RemoteClient {
         }
         let answer = asked.send().await.map_err(|error| unreachable(upstream, error))?;
         if wants_login(&answer) && password.is_some() {
-            let message = format!("{} refuses the credentials", upstream.registry());
-            return Err(RemoteError { is_of_registry: true, ..RemoteError::new(StatusCode::FORBIDDEN, message) });
+            return Err(refused_credentials(upstream));
         }
         // Without the text of an error: the address came from the upstream, and may be another service.
         if !answer.status().is_success() {
@@ -242,6 +266,11 @@ impl RemoteClient {
             None => Err(RemoteError::unavailable("the settings have changed; try again")),
         }
     }
+}
+
+fn refused_credentials(upstream: &Upstream) -> RemoteError {
+    let message = format!("{} refuses the credentials", upstream.registry());
+    RemoteError { is_of_registry: true, ..RemoteError::new(StatusCode::FORBIDDEN, message) }
 }
 
 fn wants_login(answer: &Response) -> bool {

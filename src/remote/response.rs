@@ -60,7 +60,7 @@ pub(super) fn refused(answer: &Response, upstream: &Upstream, repository: &str) 
             let message = format!("{registry} refuses access to {repository}, or it does not exist there");
             (StatusCode::FORBIDDEN, message)
         }
-        StatusCode::TOO_MANY_REQUESTS => (status, format!("{registry} limits requests from this cluster")),
+        StatusCode::TOO_MANY_REQUESTS => (status, format!("{registry} limits requests")),
         status => {
             // Other client errors would not go away.
             let is_final = status.is_client_error() && status != StatusCode::REQUEST_TIMEOUT;

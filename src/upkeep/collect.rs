@@ -10,16 +10,18 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, MissedTickBehavior};
 use uuid::Uuid;
 
-use super::Upkeep;
 use super::retention::NOTICE;
+use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
-use crate::documents::in_force::DocumentError;
 
 /// How often the leader checks whether something is due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// How often all files are compared with the names in the state.
+/// How often all files are compared with the names in the state, and all images with the retention rules.
 const WALK_EVERY: Duration = Duration::from_secs(600);
+
+/// The pause after the retention rules could not be applied. An attempt may list all pods.
+const RETRY_EVERY: Duration = Duration::from_secs(60);
 
 /// The most that one log entry collects, because other entries wait while it is applied.
 const ONE_ENTRY: usize = 200;
@@ -32,23 +34,6 @@ const ORPHANS_MAX: usize = 10_000;
 
 /// How many files are removed before checking for other work.
 const REMOVED_AT_ONCE: usize = 64;
-
-/// Why a collection failed. Everything that it collected before stays collected.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CollectError {
-    /// The entry was not committed, or its outcome is unknown.
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-    /// This node's disk failed.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// It is not known which images run in Kubernetes, so none was deleted.
-    #[error("cannot find out which images run in Kubernetes: {0:#}")]
-    Kubernetes(anyhow::Error),
-    /// It is not known what the rules keep, so nothing was deleted.
-    #[error(transparent)]
-    Document(#[from] DocumentError),
-}
 
 impl Upkeep {
     /// Collects everything that is due, and the unknown files of all reachable nodes. The result counts what was
@@ -68,7 +53,14 @@ impl Upkeep {
             })
         });
         let (here, elsewhere) = futures::join!(self.collect_orphans(), futures::future::join_all(asked));
-        let untagged = self.collect_untagged(Duration::ZERO).await?;
+        let untagged = match self.collect_untagged(Duration::ZERO).await {
+            // Everything else can still be collected.
+            Err(error @ (CollectError::Kubernetes(_) | CollectError::Pulls(_) | CollectError::Document(_))) => {
+                tracing::warn!(%error, "images without a tag are not deleted");
+                0
+            }
+            untagged => untagged?,
+        };
         let (mut collected, revision) = self.collect_due().await?;
         collected.untagged += untagged;
         collected.orphans += here? + elsewhere.into_iter().sum::<u64>();
@@ -83,14 +75,7 @@ impl Upkeep {
         }
         self.report_pulls().await?;
         let (mut count, mut after) = (0, None::<RepositoryName>);
-        let (in_force, in_use) = match futures::try_join!(self.current_rules(), self.in_use()) {
-            Ok(known) => known,
-            // Everything else can still be collected.
-            Err(error) => {
-                tracing::warn!(%error, "images without a tag are not deleted");
-                return Ok(0);
-            }
-        };
+        let (in_force, in_use) = futures::try_join!(self.current_rules(), self.in_use())?;
         let is_noticed = self.is_in_force_for(&in_force, notice);
         let (retention, in_use) = (in_force.content, Arc::new(in_use));
         loop {
@@ -225,17 +210,6 @@ impl Upkeep {
                     tracing::info!(?collected, "collected unused data");
                 }
                 if next_walk <= Instant::now() && self.blobs.consensus().quorum_reachable() {
-                    if self.may_collect() {
-                        match self.retain().await {
-                            Ok(0) => {}
-                            Ok(deleted) => tracing::info!(deleted, "deleted tags that no retention rule keeps"),
-                            Err(error) => tracing::warn!(%error, "cannot apply the retention rules; retrying"),
-                        }
-                        let untagged = self.collect_untagged(NOTICE).await?;
-                        if untagged > 0 {
-                            tracing::info!(untagged, "collected untagged manifests");
-                        }
-                    }
                     let orphans = self.collect_orphans().await?;
                     next_walk = Instant::now() + WALK_EVERY;
                     if orphans > 0 {
@@ -245,6 +219,29 @@ impl Upkeep {
                 Ok::<_, CollectError>(())
             };
             task.report(result.await);
+        }
+    }
+
+    /// Deletes the tags and untagged images that the rules do not keep, again and again.
+    pub(super) async fn retain_by_itself(self, task: Task) {
+        loop {
+            if !self.blobs.consensus().quorum_reachable() {
+                tokio::time::sleep(LOOK_EVERY).await;
+                continue;
+            }
+            let round = async {
+                if self.may_collect() {
+                    let (tags, untagged) = (self.retain().await?, self.collect_untagged(NOTICE).await?);
+                    if tags + untagged > 0 {
+                        tracing::info!(tags, untagged, "deleted images that no rule keeps");
+                    }
+                }
+                Ok::<_, CollectError>(())
+            };
+            let result = round.await;
+            let pause = if result.is_ok() { WALK_EVERY } else { RETRY_EVERY };
+            task.report(result);
+            tokio::time::sleep(pause).await;
         }
     }
 

@@ -4,6 +4,7 @@
 mod byte_rate;
 mod collect;
 mod delete_repository;
+mod error;
 mod in_use;
 mod pulls;
 mod repair;
@@ -21,7 +22,7 @@ use crate::kubernetes::Installation;
 use byte_rate::Rate;
 use scrub::Scrub;
 
-pub(crate) use collect::CollectError;
+pub(crate) use error::CollectError;
 pub(crate) use pulls::Pulls;
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 
@@ -67,9 +68,10 @@ impl Upkeep {
     pub(crate) fn start(&self, tasks: &Tasks) {
         tasks.spawn("repair", |task| repair::Repair::new(self.clone()).run(task));
         tasks.every("pull times", pulls::REPORT_EVERY, self, |this| async move {
-            this.pulls().propose(this.blobs.consensus()).await
+            this.pulls().report(this.blobs.consensus()).await
         });
         tasks.spawn("garbage collection", |task| self.clone().collect_by_itself(task));
+        tasks.spawn("retention", |task| self.clone().retain_by_itself(task));
         tasks.spawn("file deletion", |task| self.clone().remove_collected(task));
         tasks.every("surplus copies", surplus::LOOK_EVERY, self, Self::remove_surplus);
         tasks.spawn("scrub", |task| self.clone().scrub_by_itself(task));
@@ -78,7 +80,9 @@ impl Upkeep {
 
     /// Saves what the stopped tasks only had in memory.
     pub(crate) async fn finish(self) {
-        futures::join!(self.save_scrub(), self.pulls().report(self.blobs.consensus()));
+        if let ((), Err(error)) = futures::join!(self.save_scrub(), self.pulls().report(self.blobs.consensus())) {
+            tracing::warn!(%error, "cannot record which images were pulled");
+        }
     }
 
     /// The manifests that clients of this node pull.

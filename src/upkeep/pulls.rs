@@ -40,46 +40,38 @@ impl Pulls {
         }
     }
 
-    /// Reports the pulls until now.
-    pub(crate) async fn report(&self, consensus: &Consensus) {
-        if let Err(error) = self.propose(consensus).await {
-            tracing::warn!(%error, "cannot record which images were pulled; retrying");
-        }
-    }
-
-    /// Like [`Pulls::report`], but returns the error.
-    pub(super) async fn propose(&self, consensus: &Consensus) -> anyhow::Result<()> {
+    /// Reports the pulls until now. They are only forgotten afterwards, so a report may fail or be dropped.
+    ///
+    /// # Errors
+    /// There is no quorum, or this node's disk failed.
+    pub(crate) async fn report(&self, consensus: &Consensus) -> anyhow::Result<()> {
         // Nodes with an earlier release could not read the entry.
         if !consensus.reaches_level(2).await {
             return Ok(());
         }
         let _turn = self.reporting.lock().await;
         let (registry, now_ms) = (consensus.registry().clone(), consensus.now_ms());
-        let noted = std::mem::take(&mut *self.noted.lock());
+        let noted = self.noted.lock().clone();
         // There may be many, and their rows may have to be read from the disk.
         let unknown = blocking(move || {
             let mut pulls = Vec::new();
-            for (repository, digest) in noted {
-                let known_ms = registry.pulled_ms(&repository, &digest)?.unwrap_or(0);
+            for (repository, digest) in &noted {
+                let known_ms = registry.pulled_ms(repository, digest)?.unwrap_or(0);
                 if now_ms.saturating_sub(known_ms) >= ACCURACY.as_millis() as u64 {
-                    pulls.push(Pulled { repository, digest, time_ms: now_ms });
+                    pulls.push(Pulled { repository: repository.clone(), digest: *digest, time_ms: now_ms });
                 }
             }
-            Ok::<_, StorageError>(pulls)
+            Ok::<_, StorageError>((noted, pulls))
         });
-        let mut pulls = unknown.await??;
+        let (noted, pulls) = unknown.await??;
         // The first report also records since when pulls are known.
         if pulls.is_empty() && consensus.registry().pulls_recorded_since_ms()?.is_none() {
             consensus.propose(Uuid::new_v4(), Command::RecordPulls(Vec::new())).await?;
         }
-        while !pulls.is_empty() {
-            let some = pulls.split_off(pulls.len().saturating_sub(ONE_ENTRY));
-            if let Err(error) = consensus.propose(Uuid::new_v4(), Command::RecordPulls(some.clone())).await {
-                pulls.extend(some);
-                pulls.into_iter().for_each(|pull| self.note(&pull.repository, &pull.digest));
-                return Err(error.into());
-            }
+        for some in pulls.chunks(ONE_ENTRY) {
+            consensus.propose(Uuid::new_v4(), Command::RecordPulls(some.to_vec())).await?;
         }
+        self.noted.lock().retain(|pull| !noted.contains(pull));
         Ok(())
     }
 }

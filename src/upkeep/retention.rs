@@ -16,6 +16,7 @@ use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
 use crate::documents::in_force::Versioned;
 use crate::documents::retention::{Kept, RetentionRules};
+use crate::peer_client::PeerError;
 
 /// Changed rules delete nothing by themselves before this time has passed, so that a mistake can be noticed.
 pub(super) const NOTICE: Duration = Duration::from_secs(60 * 60);
@@ -311,16 +312,20 @@ impl Upkeep {
     }
 
     /// Makes all nodes report which manifests their clients pulled, and waits until this one has applied that.
-    pub(super) async fn report_pulls(&self) -> Result<(), ProposeError> {
+    pub(super) async fn report_pulls(&self) -> Result<(), CollectError> {
         let (own, members) = (self.blobs.node_id(), self.blobs.consensus().members());
         let others = members.iter().filter(|member| member.id != own && self.blobs.consensus().reachable(member.id));
         let asked = others.map(|member| async move {
-            if let Err(error) = self.blobs.peers().report_pulls(member).await {
-                tracing::warn!(%error, "a node does not report which images were pulled");
+            match self.blobs.peers().report_pulls(member).await {
+                // Releases that record no pulls.
+                Err(PeerError::Refused { status: reqwest::StatusCode::NOT_FOUND, .. }) => Ok(()),
+                reported => reported,
             }
         });
-        futures::join!(self.pulls().report(self.blobs.consensus()), futures::future::join_all(asked));
-        self.blobs.consensus().read_barrier().await.map(drop).map_err(|_| ProposeError::NoQuorum)
+        let (here, elsewhere) =
+            futures::join!(self.pulls().report(self.blobs.consensus()), futures::future::try_join_all(asked));
+        self.blobs.consensus().read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
+        here.and(elsewhere.map(drop).map_err(Into::into)).map_err(CollectError::Pulls)
     }
 
     fn each_tag(

@@ -45,6 +45,9 @@ const SUSPECTS_MAX: usize = 2;
 const CLAIMED_WITHIN: Duration = Duration::from_secs(600);
 const CLAIMED_EACH: Duration = Duration::from_millis(100);
 
+/// After this time without a suspected file, an earlier failure to verify one no longer counts.
+const QUIET_FOR: Duration = Duration::from_secs(10 * 60);
+
 /// How often to check whether a scrub is due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
@@ -307,18 +310,19 @@ impl Upkeep {
     /// Verifies files that may be damaged.
     pub(super) async fn verify_suspected(self, task: Task) {
         let mut suspected = self.blobs.suspected();
+        task.succeeded();
         loop {
-            task.succeeded();
-            match suspected.recv().await {
-                Ok(digest) => self.verify_soon(digest),
+            match tokio::time::timeout(QUIET_FOR, suspected.recv()).await {
+                Ok(Ok(digest)) => self.verify_soon(digest, task.clone()),
                 // The scrub verifies them later.
-                Err(RecvError::Lagged(_)) => {}
-                Err(RecvError::Closed) => return,
+                Ok(Err(RecvError::Lagged(_))) => {}
+                Ok(Err(RecvError::Closed)) => return,
+                Err(_) => task.succeeded(),
             }
         }
     }
 
-    fn verify_soon(&self, digest: Digest) {
+    fn verify_soon(&self, digest: Digest, task: Task) {
         // Too many files are being verified. The scrub verifies this one later.
         let Ok(turn) = self.scrub().suspects.clone().try_acquire_owned() else { return };
         let upkeep = self.clone();
@@ -332,9 +336,8 @@ impl Upkeep {
                     None => tokio::time::sleep(CLAIMED_EACH).await,
                 }
             };
-            if let Err(error) = upkeep.check(claim, None).await {
-                tracing::error!(%digest, %error, "cannot verify a file that may be damaged");
-            }
+            let checked = upkeep.check(claim, None).await;
+            task.report(checked.map(drop).map_err(|error| format!("cannot verify {digest}: {error}")));
             drop(turn);
         });
     }

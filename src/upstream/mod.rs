@@ -55,6 +55,9 @@ const BEGINS_WITHIN: Duration = Duration::from_secs(20);
 /// How long a copy is served without another attempt after the upstream did not answer.
 const RETRY_EVERY: Duration = Duration::from_secs(60);
 
+/// How often an upstream that fails is asked again.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+
 /// How often to check that a node for which this one waits still answers.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -120,6 +123,16 @@ impl Fetcher {
             manifests: Manifests::default(),
             blobs: Mutex::default(),
         }))
+    }
+
+    /// Starts the task that notices when a failing upstream works again.
+    pub(crate) fn start(&self, tasks: &flotilla_raft::Tasks) {
+        tasks.every("upstreams", CHECK_EVERY, self, |this| async move {
+            if !this.outages()?.is_empty() {
+                this.client()?.check_outages().await;
+            }
+            Ok::<_, RemoteError>(())
+        });
     }
 
     /// The requests to upstreams.

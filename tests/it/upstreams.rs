@@ -413,7 +413,7 @@ fn a_misbehaving_upstream_leaves_nothing_wrong() -> Result<()> {
             (401, 403, "DENIED", "hub.example"),
             (403, 403, "DENIED", "refuses access"),
             (404, 404, "MANIFEST_UNKNOWN", "no such image"),
-            (429, 429, "TOOMANYREQUESTS", "limits requests from this cluster: the reason of the upstream"),
+            (429, 429, "TOOMANYREQUESTS", "limits requests: the reason of the upstream"),
             (500, 503, "UNAVAILABLE", "answers 500"),
         ] {
             proxy.now(Behaviour::Refuses(status));

@@ -1,0 +1,26 @@
+//! The error of garbage collection and retention.
+
+use flotilla_raft::ProposeError;
+use flotilla_storage::StorageError;
+
+use crate::documents::in_force::DocumentError;
+
+/// Why a collection failed. Everything that it collected before stays collected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CollectError {
+    /// The entry was not committed, or its outcome is unknown.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// This node's disk failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// It is not known which images run in Kubernetes, so none was deleted.
+    #[error("cannot find out which images run in Kubernetes: {0:#}")]
+    Kubernetes(anyhow::Error),
+    /// It is not known which images were pulled lately, so none was deleted.
+    #[error("cannot record which images were pulled: {0:#}")]
+    Pulls(anyhow::Error),
+    /// It is not known what the rules keep, so nothing was deleted.
+    #[error(transparent)]
+    Document(#[from] DocumentError),
+}
