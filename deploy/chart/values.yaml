@@ -59,6 +59,8 @@ nodeSetup:
   enabled: true
   # Other names of the registry in images, with the port if there is one, such as registry.example.com:5000
   registries: []
+  # Whether machines ask a mirrored registry, such as docker.io, if Flotilla refuses an image or does not answer
+  fallback: true
   # Install the kubelet's credential provider, so that pods log in with their ServiceAccounts and need no pull secret. The
   # kubelets must be restarted once: see docs/install/pod-logins.md. It has no effect before Kubernetes 1.34
   credentialProvider: true

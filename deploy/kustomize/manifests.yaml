@@ -77,6 +77,10 @@ rules:
   - apiGroups: [batch]
     resources: [jobs, cronjobs]
     verbs: [list]
+  # `flotilla running` checks the platforms of the machines.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [list]
 ---
 # Source: flotilla/templates/permissions.yaml
 apiVersion: rbac.authorization.k8s.io/v1

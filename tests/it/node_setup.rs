@@ -54,6 +54,33 @@ fn containerd_pulls_whatever_happens_to_the_first_node() -> Result<()> {
     })
 }
 
+#[test]
+fn without_the_fallback_containerd_only_gets_what_the_mirror_serves() -> Result<()> {
+    let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
+    if !pods::allowed()? {
+        return Ok(());
+    }
+    let (folder, one_node) = (tempfile::tempdir()?, || Options { nodes: 1, ..Options::default() });
+    RUNTIME.block_on(async {
+        let (origin, mirror) = tokio::try_join!(Cluster::start(one_node()), Cluster::start(one_node()))?;
+        origin.client().push("app", "refused", &image(&[100])?, Way::Put).await?;
+        mirror.client().push("app", "served", &image(&[100])?, Way::Put).await?;
+        let registry = origin.node(0).url.replace("http://127.0.0.1", "localhost");
+        let containerd =
+            Containerd::start(programs, folder.path(), &folder.path().join("etc/containerd/certs.d")).await?;
+        let root = folder.path().to_str().context("a path")?;
+        for more in [&[][..], &["--no-fallback"]] {
+            let arguments = ["node-setup", "--root", root, "--registry", &registry, "--mirror", &mirror.node(0).url];
+            let (done, said) = flotilla(&[&arguments, more].concat()).await?;
+            ensure!(done, "{said}");
+            containerd.pull(&format!("{registry}/app:served")).await?;
+            let refused = containerd.pull(&format!("{registry}/app:refused")).await;
+            ensure!(refused.is_ok() == more.is_empty(), "{more:?}: {refused:?}");
+        }
+        Ok(())
+    })
+}
+
 /// `chaos-tests pod-logins` does this with a real kubelet.
 #[test]
 fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {

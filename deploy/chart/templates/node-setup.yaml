@@ -48,6 +48,9 @@ spec:
             {{- range prepend .Values.nodeSetup.registries (printf "%s.%s.svc:5000" $name .Release.Namespace) }}
             - --registry={{ . }}
             {{- end }}
+            {{- if eq (toString .Values.nodeSetup.fallback) "false" }}
+            - --no-fallback
+            {{- end }}
             {{- if include "flotilla.credentialProvider" . }}
             - --credentials-for={{ $name }}.{{ .Release.Namespace }}.svc:5000
             {{- /* The others may be mirrored registries, which must not get the tokens of pods. */}}

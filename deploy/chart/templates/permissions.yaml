@@ -93,6 +93,10 @@ rules:
   - apiGroups: [batch]
     resources: [jobs, cronjobs]
     verbs: [list]
+  # `flotilla running` checks the platforms of the machines.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [list]
   {{- if .Values.admission.enabled }}
   # The API server must trust the webhooks, whose certificate comes from the cluster secret.
   - apiGroups: [admissionregistration.k8s.io]

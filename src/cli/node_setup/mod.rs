@@ -58,6 +58,10 @@ pub(super) struct NodeSetup {
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 
+    /// Never ask a mirrored registry itself. Blocked images then stay out, but nothing can be pulled while no node answers
+    #[arg(long)]
+    no_fallback: bool,
+
     /// Install the kubelet's credential provider, so that pods log in at this registry with their ServiceAccounts. May be
     /// repeated. Never name a registry that is only mirrored: it would get their tokens. Kubelets before 1.34 do not
     /// start with this provider
@@ -74,7 +78,7 @@ pub(super) struct NodeSetup {
     watch: bool,
 
     /// Delete the files. Use the same registries as before, in the same order
-    #[arg(long, conflicts_with_all = ["mirrors", "ca", "credentials_for", "watch"])]
+    #[arg(long, conflicts_with_all = ["mirrors", "ca", "no_fallback", "credentials_for", "watch"])]
     remove: bool,
 }
 
@@ -110,7 +114,13 @@ impl NodeSetup {
         let containerd = Containerd::find(&self.root)?;
         let mut said = String::new();
         for registry in &self.registries {
-            let setup = Setup { owner: self.owner(), registry, mirrors: &mirrors, ca: ca.as_deref() };
+            let setup = Setup {
+                owner: self.owner(),
+                registry,
+                mirrors: &mirrors,
+                ca: ca.as_deref(),
+                falls_back: !self.no_fallback,
+            };
             for directory in &containerd.directories {
                 setup.write(&below(&self.root, directory).join(registry))?;
             }
