@@ -229,7 +229,7 @@ pub(crate) struct TlsConfig {
     pub(crate) key: Option<PathBuf>,
 
     /// Names and addresses that the issued certificate is valid for, separated by commas; default: the host name, the
-    /// host in `advertise_url`, and localhost. Names that end with .svc include the address of that Service
+    /// host in `advertise_url`, localhost and 127.0.0.1. Names that end with .svc include the address of that Service
     #[arg(id = "tls.names", long = "tls-names", value_name = "NAME,…", value_delimiter = ',')]
     pub(crate) names: Vec<String>,
 }
@@ -258,7 +258,7 @@ pub(crate) struct AdmissionConfig {
     pub(crate) tls_key: Option<PathBuf>,
 
     /// Certificate authorities for client certificates (PEM). Clients without a certificate from one of them are
-    /// refused; default: any client may call the webhooks
+    /// refused. Needs `admission.tls_cert`; default: any client may call the webhooks
     #[arg(id = "admission.client_ca", long = "admission-client-ca", value_name = "FILE")]
     pub(crate) client_ca: Option<PathBuf>,
 

@@ -157,7 +157,10 @@ fn respond(admission: &Admission, answer: &WebhookAnswer, unavailable: Option<St
         response.insert_header((RETRY_AFTER, "1"));
     }
     // `failurePolicy` only applies to a call that fails, not to a denial.
-    response.status(StatusCode::SERVICE_UNAVAILABLE).content_type("text/plain; charset=utf-8").body(reason)
+    // The API server only shows the reason if it comes as a `Status`.
+    let status =
+        serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 503, "message": reason});
+    response.status(StatusCode::SERVICE_UNAVAILABLE).json(status)
 }
 
 /// Responds without a decision. This needs the uid from the body; without it, the request is not a review.

@@ -96,6 +96,15 @@ impl Admission {
                  admission.max_staleness allows",
                 lost.as_secs()
             )),
+            (WithoutQuorum::Local, Some(_))
+                if !self.readiness.has_caught_up() && !self.consensus.quorum_reachable() =>
+            {
+                Some(
+                    "the registry has had no quorum since this node started, so its data may be older than \
+                 admission.max_staleness allows"
+                        .into(),
+                )
+            }
             (WithoutQuorum::Local, _) => None,
         }
     }

@@ -51,7 +51,7 @@ pub(super) struct Node {
     /// machine
     // Not a default value of clap, which would show the option as required in its errors.
     #[arg(long = "url", env = "FLOTILLA_URL", value_name = "URL,…", value_delimiter = ',', value_parser = listed_url)]
-    #[arg(help_heading = HEADING)]
+    #[arg(help_heading = HEADING, hide_env_values = true)]
     urls: Vec<Url>,
 
     /// The user to log in as. Without a password, the command asks for it. Default: the cluster secret, if this machine has it
@@ -439,6 +439,12 @@ fn cause(error: &reqwest::Error) -> String {
         cause if cause.contains("UnknownIssuer") || cause.contains("BadSignature") => {
             "its certificate is not from a known authority: name the authority with --node-ca or FLOTILLA_CA".to_owned()
         }
+        cause if cause.contains("certificate expired") => {
+            format!("{cause}: replace the files in `tls.cert` and `tls.key`")
+        }
+        cause if cause.contains("not valid for") => {
+            format!("{cause}: use one of its names, or add this one to `tls.names`")
+        }
         cause if cause.contains("invalid HTTP version") => "it uses HTTPS, or is the peer port".to_owned(),
         _ => cause,
     }
@@ -473,7 +479,7 @@ impl fmt::Display for GaveUp {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::AfterAMinute => "gave up after a minute",
-            Self::AtOnce => "run this again later; it continues where it stopped",
+            Self::AtOnce => "stopped for now; another run continues here",
         })
     }
 }

@@ -35,3 +35,8 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 pub(super) fn revision(text: &str) -> Result<u64, &'static str> {
     text.parse().map_err(|_| "expected a revision, such as 12")
 }
+
+/// A pattern for repositories that can match one.
+pub(super) fn repositories(text: &str) -> Result<String, String> {
+    crate::values::patterns::filter(text).map(|pattern| pattern.glob().glob().to_owned())
+}

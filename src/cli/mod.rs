@@ -43,11 +43,12 @@ mod watch;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::input::EXIT_USAGE;
 use self::output::complain;
-use crate::values::pem;
+use crate::values::{pem, url};
 
 /// A highly available OCI registry.
 #[derive(Debug, Parser)]
@@ -114,7 +115,7 @@ pub(crate) fn run() -> ExitCode {
         complain(format_args!("{place}: expected the path of a file, but this is the content of one"));
         return ExitCode::from(EXIT_USAGE);
     }
-    let arguments = Cli::command().get_matches();
+    let arguments = Cli::command().try_get_matches().unwrap_or_else(|error| without_login(error).exit());
     let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
     if let Err(error) = password::complete_login(&arguments) {
         complain(format_args!("{error:#}"));
@@ -158,6 +159,16 @@ pub(crate) fn run() -> ExitCode {
         complain(format_args!("{error:#}"));
         ExitCode::FAILURE
     })
+}
+
+/// clap repeats a value that it refuses.
+fn without_login(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg] {
+        if let Some(ContextValue::String(value)) = error.get(kind) {
+            error.insert(kind, ContextValue::String(url::without_login(value)));
+        }
+    }
+    error
 }
 
 /// The argument or variable that contains a secret instead of the path of its file. Messages would repeat it.

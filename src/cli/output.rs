@@ -48,7 +48,7 @@ pub(super) fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "flotilla".to_owned())
 }
 
-/// Prints an error or a warning to standard error.
+/// Prints an error or a warning to standard error, without passwords in URLs.
 pub(super) fn complain(line: impl Display) {
-    let _ = writeln!(std::io::stderr(), "flotilla: {line}");
+    let _ = writeln!(std::io::stderr(), "flotilla: {}", crate::values::url::without_logins(&line.to_string()));
 }

@@ -24,8 +24,9 @@ pub(super) fn read(setting: &clap::Arg, written: &str) -> (String, Result<(), St
         "ORIGIN,…" => url::check_origin,
         _ => |_| Ok(()),
     };
-    let checked =
-        elements.iter().try_for_each(|element| check(element).map_err(|reason| format!("{element:?}: {reason}")));
+    let checked = elements.iter().try_for_each(|element| {
+        check(element).map_err(|reason| format!("{:?}: {reason}", url::without_login(element)))
+    });
     (elements.join(","), checked)
 }
 

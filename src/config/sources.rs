@@ -14,7 +14,7 @@ use clap::{Args, FromArgMatches};
 use toml::de::{DeTable, DeValue};
 
 use super::{Config, reading};
-use crate::values::{path, pem, syntax, text};
+use crate::values::{path, pem, syntax, text, url};
 
 const PREFIX: &str = "FLOTILLA_";
 
@@ -192,7 +192,7 @@ impl Given {
             Ok(_) if key == "tls.names" && value.is_empty() => {}
             Ok(_) => drop(self.0.insert(key, GivenValue { value, origin, flaw: checked.err() })),
             Err(error) => {
-                return Err(Refused::new(key, origin, format!("{value:?}: {}", reason(&error))));
+                return Err(Refused::new(key, origin, format!("{:?}: {}", url::without_login(&value), reason(&error))));
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::values::name::looks_like_host;
+use crate::values::registry_host::host_of;
 
 /// The most warnings about one document.
 const WARNINGS_MAX: usize = 20;
@@ -26,7 +27,10 @@ impl References {
     /// The patterns that begin with a name of this registry. They are valid, but nobody has such repositories.
     fn with_registry(&self, is_own: impl Fn(&str) -> bool) -> impl Iterator<Item = String> {
         self.repositories.iter().filter_map(move |(place, pattern)| {
-            let (_, path) = pattern.split_once('/').filter(|(first, _)| looks_like_host(first) && is_own(first))?;
+            let choices =
+                pattern.strip_prefix('{').map_or(vec![pattern.as_str()], |rest| rest.split([',', '}']).collect());
+            let mut split = choices.into_iter().filter_map(|choice| choice.split_once('/'));
+            let (_, path) = split.find(|(first, _)| looks_like_host(first) && is_own(first))?;
             Some(format!("{place}: leave out the name of this registry: write {path:?}"))
         })
     }
@@ -49,8 +53,11 @@ impl Defined {
     pub(crate) fn warnings(&self, references: &References, hosts: &[String]) -> Vec<String> {
         let clients =
             references.clients.iter().filter_map(|(place, client)| Some(format!("{place}: {}", self.missing(client)?)));
-        let is_own =
-            |name: &str| hosts.iter().any(|host| host == name) && !self.0.contains(&format!("registry:{name}"));
+        let listed = || self.0.iter().filter_map(|defined| defined.strip_prefix("registry:")).map(host_of);
+        let is_own = |name: &str| {
+            hosts.iter().map(String::as_str).chain(listed()).any(|host| host == name)
+                && !self.0.contains(&format!("registry:{name}"))
+        };
         references.with_registry(is_own).chain(clients).take(WARNINGS_MAX).collect()
     }
 

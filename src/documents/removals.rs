@@ -32,6 +32,9 @@ pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
                     && new.get(field).is_none_or(|pin| pin != "templates")
                     && (was == "pods" || was == "templates")
             }
+            ("policy", "templates") if was == "warn" => {
+                is_enforced && new.get(field).is_some_and(|now| now == false || now == "off")
+            }
             ("policy", _) => is_enforced && (was.is_array() || was == "enforce" || was == "deny"),
             _ => false,
         };
@@ -54,6 +57,7 @@ pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
 fn with_defaults(mut fields: Map<String, Value>) -> Map<String, Value> {
     if fields.get("kind").is_some_and(|kind| kind == "policy") {
         fields.entry("namespaces").or_insert_with(|| vec!["**"].into());
+        fields.entry("templates").or_insert_with(|| "warn".into());
         fields.entry("pin").or_insert_with(|| "pods".into());
     }
     fields
@@ -93,6 +97,8 @@ mod tests {
             (policy, "name: a", "name: a\nnamespaces: [prod]", Some(("namespaces", true))),
             (policy, "name: a", "name: a\npin: off", Some(("pin", true))),
             (policy, "name: a", "name: a\npin: templates", None),
+            (policy, "name: a", "name: a\ntemplates: off", Some(("templates", true))),
+            (policy, "name: a", "name: a\ntemplates: enforce", None),
             (&policy.replace("enforce", "warn"), "[x]", "[z]", Some(("rules", false))),
         ] {
             let found = between(old, &old.replace(from, to));

@@ -113,7 +113,7 @@ impl Upstream {
     fn check_ca(&self, is_new: bool) -> Result<(), String> {
         let Some(ca) = &self.ca else { return Ok(()) };
         let pem = Pem::parse(ca.as_bytes()).map_err(|invalid| invalid.to_string())?;
-        if is_new && pem.has_key() {
+        if is_new && ca.contains("PRIVATE KEY-----") {
             return Err(
                 "remove the private key: only certificates belong here, and everyone with the permission audit \
                         can read them"

@@ -316,7 +316,8 @@ impl From<Refusal> for HttpError {
                 let [limit, left, needed] = [limit_bytes, left, needed_bytes].map(ByteSize);
                 let message = format!(
                     "this needs {needed}, but only {left} of the quota for {repositories} ({limit}) are left. Ask an \
-                     administrator; deleted images count until their history expires, and unfinished pushes for an hour"
+                     administrator; untagged images count until `collect_untagged` deletes them, deleted ones until \
+                     their history expires, and unfinished pushes for an hour"
                 );
                 let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message).detail(detail)

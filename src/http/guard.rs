@@ -328,7 +328,7 @@ impl Guard {
         let Some((_, namespace)) = namespace else { return Ok(route) };
         match self.mirror.find(&namespace, repository, self.url(request))? {
             Some(local) => Ok(route.with_repository(local)),
-            // Who may push here only changes what is here.
+            // A push only changes this registry, so `ns` cannot mislead anybody.
             None if !request.method().is_safe() => Ok(route),
             None => {
                 // Until then, this node may not know all upstreams.

@@ -59,11 +59,13 @@ impl Mirror {
             Named::Here(local) => Some(local),
             Named::Elsewhere => None,
             Named::Unknown { registry, has_names } => {
-                let is_own = self.is_own(&registry, has_names, url);
-                if !is_own {
-                    self.report(registry);
+                let is_known = self.is_own(&registry, has_names, url);
+                // The cluster has not been told its names yet, and public registries have no port.
+                let is_assumed = !has_names && host_of(&registry) != registry;
+                if !is_known {
+                    self.report(registry, is_assumed);
                 }
-                is_own.then(|| repository.clone())
+                (is_known || is_assumed).then(|| repository.clone())
             }
         };
         Ok(found)
@@ -82,20 +84,26 @@ impl Mirror {
         if self.names.iter().any(|name| name == host) || urls.into_iter().any(is_used) {
             return true;
         }
-        // Nobody has told the cluster its names yet. Public registries have no port.
-        let is_certified = || self.certificate.as_ref().is_some_and(|certificate| certificate.is_valid_for(host));
-        !has_names && (host != registry || is_certified())
+        !has_names && self.certificate.as_ref().is_some_and(|certificate| certificate.is_valid_for(host))
     }
 
-    fn report(&self, registry: String) {
+    fn report(&self, registry: String, is_assumed: bool) {
         let mut reported = self.reported.lock();
-        if reported.len() < REPORTED_MAX && !reported.contains(&registry) {
+        if reported.len() >= REPORTED_MAX || !reported.insert(registry.clone()) {
+            return;
+        }
+        if is_assumed {
+            tracing::warn!(
+                registry,
+                "a machine asks for images of this registry and gets local ones, because the name has a port and \
+                 `registry_names` is empty. List the names of the cluster there"
+            );
+        } else {
             tracing::warn!(
                 registry,
                 "a machine uses this cluster as a mirror of a registry that is not in `upstreams`, so it is told to ask that \
                  registry itself. If this is a name of the cluster, add it to `registry_names` in the settings"
             );
-            reported.insert(registry);
         }
     }
 }

@@ -77,6 +77,20 @@ struct Block {
 }
 
 impl Block {
+    /// Reads a block from the text after [`BEGIN`]. Also returns the rest of the text.
+    fn read(text: &str) -> Result<(Self, &str), InvalidPem> {
+        // Otherwise, a block without an end would swallow the next one.
+        let own = text.split(BEGIN).next().unwrap_or(text);
+        let (label, after) = own.split_once(DASHES).ok_or(InvalidPem::Incomplete)?;
+        let (body, after) = after.split_once(&format!("-----END {label}-----")).ok_or(InvalidPem::Incomplete)?;
+        Ok((Self { label: label.to_owned(), body: body.to_owned() }, &text[own.len() - after.len()..]))
+    }
+
+    fn is_encrypted(&self) -> bool {
+        // Older programs write this below the first line.
+        self.label.starts_with(ENCRYPTED) || self.body.contains(ENCRYPTED)
+    }
+
     fn is_key(&self) -> bool {
         self.label.ends_with("PRIVATE KEY")
     }
@@ -103,24 +117,27 @@ impl Pem {
         // Names beside the blocks may have another encoding, and line ends may be written as `\n`.
         let text = text::decode_lossy(bytes).replace("\\r", "").replace("\\n", "\n");
         let (mut blocks, mut others, mut line, mut rest) = (Vec::new(), Vec::new(), 1, text.as_str());
-        while let Some((before, after)) = rest.split_once(BEGIN) {
-            add_lines(&mut others, line, before);
-            let (label, after) = after.split_once(DASHES).ok_or(InvalidPem::Incomplete)?;
-            let (body, after) = after.split_once(&format!("-----END {label}-----")).ok_or(InvalidPem::Incomplete)?;
-            // Otherwise, a block without an end would swallow the next one.
-            if body.contains(BEGIN) {
-                return Err(InvalidPem::Incomplete);
+        let mut searched = 0;
+        while let Some(at) = rest[searched..].find(BEGIN).map(|at| searched + at) {
+            searched = at + BEGIN.len();
+            let (before, found) = (rest[..at].trim_end_matches([' ', '\t']), Block::read(&rest[searched..]));
+            // A block that is commented out, or a sentence that mentions one.
+            let is_within_line = !before.is_empty() && !before.ends_with('\n');
+            if is_within_line && !found.as_ref().is_ok_and(|(block, _)| block.decoded().is_ok()) {
+                continue;
             }
-            blocks.push(Block { label: label.to_owned(), body: body.to_owned() });
+            let (block, after) = found?;
+            add_lines(&mut others, line, before);
+            blocks.push(block);
             line += rest[..rest.len() - after.len()].matches('\n').count();
-            rest = after;
+            (rest, searched) = (after, 0);
         }
         add_lines(&mut others, line, rest);
         // The first byte of DER.
         match blocks.is_empty() && bytes.starts_with(b"\x30") && (bytes.contains(&0) || str::from_utf8(bytes).is_err())
         {
             true => Err(InvalidPem::Binary),
-            false if blocks.is_empty() && is_secret(&text) && !text.contains(SECRET_LINE) => Err(InvalidPem::Base64),
+            false if blocks.is_empty() && decodings(&text).any(|bytes| is_marked(&bytes)) => Err(InvalidPem::Base64),
             false => Ok(Self { blocks, others }),
         }
     }
@@ -162,17 +179,17 @@ impl Pem {
         self.blocks.iter().any(Block::is_key)
     }
 
-    /// The first private key.
+    /// The first private key that is not encrypted.
     ///
     /// # Errors
     /// There is none, or it is damaged or encrypted.
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, InvalidPem> {
-        let Some(block) = self.blocks.iter().find(|block| block.is_key()) else {
+        let Some(block) = self.blocks.iter().filter(|block| block.is_key()).min_by_key(|block| block.is_encrypted())
+        else {
             let is_certificate = self.blocks.iter().any(|block| block.label == CERTIFICATE);
             return Err(if is_certificate { InvalidPem::CertificateInstead } else { InvalidPem::NoKey });
         };
-        // Older programs write this below the first line.
-        if block.label.starts_with(ENCRYPTED) || block.body.contains(ENCRYPTED) {
+        if block.is_encrypted() {
             return Err(InvalidPem::Encrypted);
         }
         let key = block.decoded()?;
@@ -210,11 +227,26 @@ pub(crate) fn without_content(error: impl Into<anyhow::Error>) -> anyhow::Error 
 /// Whether a text contains a private key or the cluster secret. Somebody may give that instead of the path of its file, and
 /// messages repeat paths.
 pub(crate) fn is_secret(text: &str) -> bool {
-    let is_marked = |text: &str| text.contains(BEGIN) || text.contains(SECRET_LINE);
-    // Secrets of Kubernetes hold it in base64. It may follow the name of an option.
-    let mut decoded =
-        text.split('=').filter_map(|part| BASE64.decode(part.split_whitespace().collect::<String>()).ok());
-    is_marked(text) || decoded.any(|bytes| is_marked(&String::from_utf8_lossy(&bytes)))
+    is_marked(text.as_bytes()) || decodings(text).any(|bytes| is_marked(&bytes) || is_der(&bytes))
+}
+
+fn is_marked(bytes: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    text.contains(BEGIN) || text.contains(SECRET_LINE)
+}
+
+/// Whether these bytes are one DER sequence that is long enough for a key.
+fn is_der(bytes: &[u8]) -> bool {
+    match bytes {
+        [0x30, 0x82, high, low, rest @ ..] => rest.len() == usize::from(u16::from_be_bytes([*high, *low])),
+        [0x30, 0x81, length, rest @ ..] | [0x30, length @ 32..=0x80, rest @ ..] => rest.len() == usize::from(*length),
+        _ => false,
+    }
+}
+
+/// What a text holds in base64, as in a Secret of Kubernetes. It may follow the name of an option.
+fn decodings(text: &str) -> impl Iterator<Item = Vec<u8>> {
+    text.split('=').filter_map(|part| BASE64.decode(part.split_whitespace().collect::<String>()).ok())
 }
 
 /// Reads the certificates in a file. Blocks.
@@ -270,6 +302,9 @@ mod tests {
             both.replace('\n', "\n  ").into_bytes(),
             both.replace("-----\n-----", "----------").into_bytes(),
             format!("\u{feff}{both}").into_bytes(),
+            format!("# {}\n{both}", other.replace('\n', "\n# ")).into_bytes(),
+            format!("Each one begins with -----BEGIN CERTIFICATE-----.\n{both}").into_bytes(),
+            format!("{}{both}", key.replace("PRIVATE", "ENCRYPTED PRIVATE")).into_bytes(),
             [b"friendlyName: B\xe4r\n".as_slice(), both.as_bytes()].concat(),
             utf16(u16::to_le_bytes).collect(),
             utf16(u16::to_be_bytes).collect(),

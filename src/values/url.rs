@@ -19,6 +19,23 @@ pub(crate) fn server(text: &str) -> Result<Url, String> {
     })
 }
 
+/// A message without the names and passwords in its URLs.
+pub(crate) fn without_logins(message: &str) -> String {
+    let hidden = |word: &str| match word.split_once("://") {
+        Some((scheme, rest)) => format!("{scheme}://{}", without_login(rest)),
+        None => word.to_owned(),
+    };
+    message.split_inclusive(char::is_whitespace).map(hidden).collect()
+}
+
+/// A value without what precedes its last `@`, because it may be a URL with a password, even without a scheme.
+pub(crate) fn without_login(value: &str) -> String {
+    match value.rsplit_once('@') {
+        Some((_, rest)) if !rest.starts_with("sha256:") && !rest.starts_with("sha512:") => format!("***@{rest}"),
+        _ => value.to_owned(),
+    }
+}
+
 /// Reads `*`, or the origin of a web page, and returns it as browsers write it.
 pub(crate) fn origin(text: &str) -> Result<String, String> {
     match bare(text) {

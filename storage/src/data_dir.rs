@@ -44,7 +44,7 @@ pub fn inspect(dir: &Path) -> Result<bool, StorageError> {
     if found != DATA_FORMAT {
         let copy = match found < DATA_FORMAT {
             true => {
-                ". To keep the images, do both, on different ports, and copy them: \
+                ". To keep the images, run both releases on different ports, and copy them: \
                  `flotilla import http://OLD-NODE:5000 --url https://NEW-NODE:5000`"
             }
             false => "",

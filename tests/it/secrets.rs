@@ -182,8 +182,8 @@ fn a_document_with_a_key_is_refused_without_repeating_it() -> Result<()> {
 fn a_secret_in_the_place_of_its_path_is_not_repeated() -> Result<()> {
     let place = Place::new()?;
     let file = |place: &Place, key: &str| fs::write(place.file("FILE"), format!("[tls]\nkey = '''{key}'''\n"));
-    let key = made()?.signing_key.serialize_pem();
-    for secret in [STANDARD.encode(&key), key, new_secret()?] {
+    let (key, bare) = (made()?.signing_key.serialize_pem(), STANDARD.encode(made()?.signing_key.serialize_der()));
+    for secret in [STANDARD.encode(&key), key, bare, new_secret()?] {
         file(&place, &secret)?;
         let variable = |name| [(name, secret.as_str())];
         for (arguments, variables) in [
@@ -270,4 +270,25 @@ fn a_token_without_a_name_is_not_repeated() -> Result<()> {
     let output = Place::new()?.run(&["status", "--url", "http://127.0.0.1:1"], &[("FLOTILLA_USER", token)])?;
     ensure!(String::from_utf8_lossy(&output.stderr).contains("NAME:PASSWORD"), "{output:?}");
     hides(&output, token.as_bytes())
+}
+
+#[test]
+fn a_password_in_a_url_is_not_repeated() -> Result<()> {
+    let (place, password) = (Place::new()?, "Q2hvc2VuQXRSYW5kb21Gb3JUaGlzVGVzdA");
+    for command in [
+        "status --url http://LOGIN@127.0.0.1:1",
+        "status --url LOGIN@127.0.0.1:1",
+        "status http://LOGIN@127.0.0.1:1",
+        "check-config --advertise-url ftp://LOGIN@127.0.0.1:1",
+        "import LOGIN@127.0.0.1:1",
+        "import docker://LOGIN@127.0.0.1:1",
+        "import http://127.0.0.1:1 --credentials LOGIN",
+        "export s3://LOGIN@bucket",
+    ] {
+        let arguments = command.replace("LOGIN", &format!("alice:{password}"));
+        let output = place.run(&Vec::from_iter(arguments.split(' ')), &[("FLOTILLA_URL", "http://127.0.0.1:1")])?;
+        ensure!(!output.status.success(), "{command} succeeds");
+        hides(&output, password.as_bytes()).context(command)?;
+    }
+    Ok(())
 }

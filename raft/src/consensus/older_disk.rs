@@ -37,7 +37,8 @@ async fn report(client: &RaftClient, others: &[(NodeId, String)], report: LogRep
 fn reason(last: u64, known: u64) -> String {
     format!(
         "the disk of this node is an older copy: its log ends at index {last}, but it had confirmed it up to index {known} \
-         to the other nodes. It must not vote any more. Copy what it lacks from them: flotilla node rebuild"
+         to the other nodes. It must not vote any more. To copy what it lacks from them, run `flotilla node rebuild` with its configuration, and \
+         start it again"
     )
 }
 

@@ -80,7 +80,7 @@ pub(in crate::cli) struct Export {
     since: Option<u64>,
 
     /// Only include repositories that match this glob, such as team/**
-    #[arg(long, value_name = "GLOB", default_value = ALL)]
+    #[arg(long, value_name = "GLOB", default_value = ALL, value_parser = input::repositories)]
     repository: String,
 
     /// Include users with the hashes of their passwords, access rules, policies and settings

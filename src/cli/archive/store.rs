@@ -27,6 +27,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::layout::{EXPORTS, INDEX};
 use crate::cli::api::Failure;
+use crate::values::url;
 
 /// Blobs up to this size, in bytes, are written in one request, and larger ones in parts of at least this size.
 const PART_BYTES: u64 = 8 << 20;
@@ -75,11 +76,15 @@ impl Archive {
         let (store, writer, checksum_writer): (Arc<dyn ObjectStore>, _, _) = match name.strip_prefix("s3://") {
             Some(rest) => {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                ensure!(
+                    !bucket.contains([':', '@']),
+                    "use s3://BUCKET/PREFIX, and set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
+                );
                 let prefix = Path::parse(prefix.trim_end_matches('/'))?;
                 let open = |settings: AmazonS3Builder| -> anyhow::Result<Arc<dyn ObjectStore>> {
                     Ok(Arc::new(PrefixStore::new(settings.build()?, prefix.clone())))
                 };
-                let settings = bucket_settings(bucket);
+                let settings = bucket_settings(bucket)?;
                 let writer =
                     settings.clone().with_retry(RetryConfig { retry_timeout: REQUEST_MAX, ..Default::default() });
                 let checksum_writer = writer.clone().with_checksum_algorithm(Checksum::SHA256);
@@ -91,7 +96,8 @@ impl Archive {
             None => {
                 ensure!(
                     FilePath::new(name).is_dir(),
-                    "there is no directory {name}. For a registry, use a URL that begins with https://"
+                    "there is no directory {}. For a registry, use a URL that begins with https://",
+                    url::without_login(name)
                 );
                 let files = Arc::new(LocalFileSystem::new_with_prefix(name)?.with_fsync(true));
                 (files.clone(), files, None)
@@ -359,12 +365,28 @@ fn plain(error: object_store::Error) -> anyhow::Error {
     anyhow!("{error}")
 }
 
-fn bucket_settings(bucket: &str) -> AmazonS3Builder {
-    let settings = AmazonS3Builder::from_env()
+fn bucket_settings(bucket: &str) -> anyhow::Result<AmazonS3Builder> {
+    let mut settings = AmazonS3Builder::from_env();
+    for (name, value) in std::env::vars_os() {
+        let (Some(name), Some(value)) = (name.to_str().filter(|name| name.starts_with("AWS_")), value.to_str()) else {
+            continue;
+        };
+        // Values from Secrets often end with a line break. In a header, it would make the library panic.
+        match name.to_ascii_lowercase().parse() {
+            Ok(AmazonS3ConfigKey::Client(_)) | Err(_) => {}
+            Ok(key) => {
+                ensure!(!value.trim().contains(char::is_control), "{name} has more than one line: set it again");
+                if value.trim() != value {
+                    settings = settings.with_config(key, value.trim());
+                }
+            }
+        }
+    }
+    let settings = settings
         .with_bucket_name(bucket)
         // Google Cloud Storage and others do not know the request that deletes several objects.
         .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true");
-    or_default(settings, ClientConfigKey::Timeout, REQUEST_MAX)
+    Ok(or_default(settings, ClientConfigKey::Timeout, REQUEST_MAX))
 }
 
 /// Sets a limit, unless the environment does, for example with `AWS_TIMEOUT`.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use flotilla_raft::RepositoryName;
 
 use crate::cli::api::Node;
+use crate::cli::input;
 
 /// Push the images of an archive, of any other OCI image layout, or of another registry.
 ///
@@ -18,7 +19,7 @@ pub(in crate::cli) struct Import {
     pub(super) archive: String,
 
     /// Only import repositories that match this glob, such as team/**
-    #[arg(long, value_name = "GLOB", default_value = "**", conflicts_with = "into")]
+    #[arg(long, value_name = "GLOB", default_value = "**", conflicts_with = "into", value_parser = input::repositories)]
     pub(super) repository: String,
 
     /// For another registry, a file with credentials in the form of docker's config.json
