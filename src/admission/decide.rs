@@ -182,7 +182,7 @@ impl fmt::Display for Reason {
             }
             Self::Blocked(reason) => write!(out, "it is blocked ({reason}); use another image"),
             Self::Unsigned(demand) => {
-                write!(out, "it has no {demand}; `flotilla policy explain` lists those that it has")
+                write!(out, "it has no {demand}; see `flotilla policy explain`")
             }
             Self::Undecided(reason) => write!(out, "its signatures cannot be checked now: {reason}; try again"),
         }
@@ -222,7 +222,7 @@ impl Known {
             .collect()
     }
 
-    fn names(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.name).chain(&self.other_names).map(String::as_str)
     }
 }
@@ -330,7 +330,15 @@ fn judge(
         }
         let digest = known.as_ref().ok().and_then(|known| known.digest);
         decision.images.push(Judged { image: image.clone(), digest });
-        decision.findings.extend(findings(facts, &selected, subject, image, &known));
+        let mut found = findings(facts, &selected, subject, image, &known);
+        let lacks_signature = |finding: &Finding| {
+            finding.effect == Effect::Deny && matches!(finding.reason, Reason::Unsigned(_) | Reason::Undecided(_))
+        };
+        // With its signature it would have been pinned, so the missing digest is only a consequence.
+        if digest.is_some() && found.iter().any(lacks_signature) && is_pinned(policies, subject, Pin::Pods) {
+            found.retain(|finding| finding.reason != Reason::Unmet(Requirement::Digest));
+        }
+        decision.findings.extend(found);
     }
     Ok(decision)
 }

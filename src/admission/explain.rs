@@ -46,11 +46,11 @@ pub(crate) struct Explanation {
     pub(crate) runs_as: Option<String>,
     /// The policies for the namespace.
     pub(crate) policies: Vec<PolicyExplanation>,
-    /// The block that stops the image, with its reason; null if there is none.
-    #[serde(default)]
+    /// The block that stops the image, with its reason; missing if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) blocked: Option<String>,
     /// The signed statements that policies demand of the image. If they demand none, a signature by any signer.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) demands: Vec<DemandExplanation>,
 }
 

@@ -24,7 +24,7 @@ use crate::oci::extract::Reference;
 use crate::signatures::search::Files;
 use crate::upstream::Fetcher;
 
-const LATE: &str = "the registry or node that has it did not answer in time";
+const LATE: &str = "the upstream or the node that stores them did not answer in time";
 
 /// The lookups for one decision, or for one list of them.
 pub(crate) struct Lookups {

@@ -16,7 +16,7 @@ use crate::signatures::Proof;
 use crate::signatures::search::{Attached, SignatureSearch, Unusable};
 
 /// How many indexes that list an image are searched for signatures.
-const INDEXES_MAX: usize = 8;
+const INDEXES_MAX: usize = 64;
 
 /// How many changes during a decision are examined. With more, it is made again.
 const CHANGES_MAX: usize = 1000;
@@ -143,7 +143,8 @@ impl Facts for AsOf<'_> {
             stored.map(|(repository, digest)| self.registry.manifest(repository, digest)).transpose()?.flatten();
         let mut digests = image.digest.iter().chain(record.iter().flat_map(|record| &record.manifests));
         let by_digest = digests.find_map(|digest| blocks.of_digest(digest));
-        Ok(by_digest.or_else(|| blocks.of_name(&image.reference, image.digest.is_some())).cloned())
+        let by_name = |name| blocks.of_name(name, image.reference.tag.as_ref()?, image.digest.is_some());
+        Ok(by_digest.or_else(|| image.names().find_map(by_name)).cloned())
     }
 
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {

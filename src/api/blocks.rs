@@ -38,7 +38,7 @@ pub(crate) struct BlockPlan {
     /// The manifests to block: all versions of a tag, what its upstream has now, their platforms, and what is blocked already.
     #[schema(value_type = Vec<String>)]
     pub(crate) digests: BTreeSet<Digest>,
-    /// Why there may be more; null if there are none.
+    /// Why there may be more, and what to do; null if there are none.
     pub(crate) incomplete: Option<String>,
     /// Where they are stored, and the indexes that list them.
     pub(crate) places: Vec<BlockedPlace>,
@@ -73,6 +73,7 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
     let (rules, registry) = (node.admission.image_rules().await?, node.consensus.registry().clone());
     let own = own_repository(&registry, bare(&text), &image, header(&request, "host"))?;
     let name = if own.is_some() && !has_registry(bare(&text)) { bare(&text).to_owned() } else { image.to_string() };
+    let is_short = own.is_some() && !has_registry(&name);
     let repository = own.or_else(|| rules.repository_of(&image.registry, &image.repository));
 
     let (mut digests, mut incomplete) = (BTreeSet::from_iter(image.digest), None);
@@ -81,7 +82,10 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
         match node.fetcher.digests_at_upstream(repository, &reference).await {
             Ok(found) => digests.extend(found),
             Err(error) => {
-                incomplete = Some(format!("what {} has under this name now is unknown: {error}", image.registry))
+                incomplete = Some(format!(
+                    "cannot look up the current digest at {}: {error}. Run this again later",
+                    image.registry
+                ))
             }
         }
     }
@@ -106,6 +110,13 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
             "{name} has had more than {DIGESTS_MAX} manifests: block the bad ones by their digests"
         )));
     }
+    if digests.is_empty() && repository.is_none() {
+        incomplete = Some(format!(
+            "{} is neither an upstream nor in registry_names, so no pull is stopped, and only pods with exactly this name are \
+             denied. Check the name, or block the image by its digest",
+            image.registry
+        ));
+    }
     if let Some(repository) = repository.filter(|_| digests.is_empty() && !is_cached) {
         return Err(HttpError::not_found(
             Code::ManifestUnknown,
@@ -117,6 +128,8 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
     plan.used_by = survey.as_ref().map_or(Vec::new(), |survey| plan.users(survey, &image, &rules));
     plan.gaps =
         plan.gaps(survey.as_ref().map_err(|error| node.running.is_connected().then(|| error.message())), is_cached);
+    plan.gaps
+        .extend(is_short.then(|| format!("{image}, which is what this name means in a pod: block it by that name")));
     Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &plan))
 }
 
@@ -202,7 +215,7 @@ impl BlockPlan {
         }
         gaps.push(match survey.as_ref().map(|survey| &survey.webhook) {
             Err(Some(error)) => format!("pods that run it, which are not listed: {error}"),
-            _ => "pods that run it already: delete them".to_owned(),
+            _ => "pods that are already running: delete them".to_owned(),
         });
         match survey.as_ref().map(|survey| &survey.webhook) {
             Ok(WebhookReach::None) => {

@@ -479,7 +479,7 @@ impl fmt::Display for GaveUp {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
             Self::AfterAMinute => "gave up after a minute",
-            Self::AtOnce => "stopped for now; another run continues here",
+            Self::AtOnce => "stopped (run this again later to continue)",
         })
     }
 }

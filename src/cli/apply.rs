@@ -10,11 +10,10 @@ use similar::TextDiff;
 use super::api::{self, Node};
 use super::documents::{change, text_at};
 use super::output::{complain, say};
+use super::stopped::{decides_on_pods, show_stopped};
 use super::{confirm, input};
 use crate::api::documents::DocumentVersions;
-use crate::api::running::StoppedImages;
 use crate::documents::{Document, files, join, parse_stored, removals};
-use crate::running::StoppedImage;
 use crate::values::text;
 
 /// Apply documents from files: all of them or none. They are settings, policies, signers, blocks, access
@@ -86,11 +85,11 @@ impl Apply {
                 false => None,
             };
             is_asked |= self.show(name, old.as_deref(), text);
-            if old.as_ref() != Some(text) && matches!(name.kind(), "policy" | "signer" | "block" | "settings") {
+            if old.as_ref() != Some(text) && decides_on_pods(name) {
                 deciding.push(text.clone());
             }
         }
-        is_asked |= self.show_stopped(deciding).await;
+        is_asked |= show_stopped(&self.node, deciding).await;
         if is_asked && !self.yes {
             match confirm::ask("Apply this?", self.is_piped()).await? {
                 Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),
@@ -138,28 +137,5 @@ impl Apply {
             }
         }
         Ok(false)
-    }
-
-    /// Prints the images in use that could not start again. Returns whether there are any, or may be.
-    async fn show_stopped(&self, changed: Vec<String>) -> bool {
-        if changed.is_empty() {
-            return false;
-        }
-        let found = async {
-            let fill = |request: RequestBuilder| request.timeout(api::PATIENCE).body(join(changed));
-            let answer = self.node.open(Method::POST, "/api/v1/running/preview", fill).await?;
-            match answer.status() {
-                // The node knows no Kubernetes cluster, or the next request will get the same refusal.
-                status if status.is_client_error() => anyhow::Ok(Vec::new()),
-                _ => Ok(api::accepted(answer).await?.json::<StoppedImages>().await?.stopped),
-            }
-        };
-        let found = found
-            .await
-            .inspect_err(|error| complain(format_args!("warning: it is unknown what this would stop: {error:#}")));
-        for StoppedImage { image, used_by, refusal } in found.iter().flatten() {
-            complain(format_args!("{image} could not start again ({refusal}); used by {}", used_by.join(", ")));
-        }
-        !found.is_ok_and(|stopped| stopped.is_empty())
     }
 }

@@ -19,11 +19,14 @@ use crate::values::text::bare;
 /// How many digests one search of the audit log names.
 const SEARCHED_TOGETHER: usize = 40;
 
+/// How many blocks an error lists.
+const LISTED_MAX: usize = 20;
+
 /// Stop an image everywhere: no pulls, no new pods, and it is not fetched again.
 ///
 /// Blocks all manifests that the tag has had, with all platforms, under every name. They are kept as evidence. The command
-/// shows what it would stop, and asks. The exit status is 1 if a node has not confirmed the block, or if the upstream did not say
-/// what the tag names now: then run it again. `flotilla get block` prints all blocks.
+/// shows what it would stop, and asks. The exit status is 1 if a node has not confirmed the block, or if the current digest of the
+/// tag is unknown. `flotilla get block` prints all blocks.
 ///
 /// Example: `flotilla block docker.io/aquasec/trivy:0.69.4 --reason CVE-2026-33634`
 #[derive(Debug, clap::Args)]
@@ -32,7 +35,7 @@ pub(super) struct BlockCommand {
     #[arg(value_parser = image)]
     image: String,
 
-    /// Why it is blocked. Everybody who is refused reads this
+    /// Why it is blocked. Shown in every refusal
     #[arg(long, value_name = "TEXT", value_parser = block::reason)]
     reason: String,
 
@@ -88,15 +91,18 @@ impl BlockCommand {
             api::succeeded(put.await.map_err(api::Failure::Temporary)?).await
         });
         show_changes(answer.await?).await?;
+        if let Some(reason) = plan.incomplete {
+            bail!("the block is in force, but incomplete: {reason}");
+        }
         say("Blocked on all nodes: no pulls, no new pods, and it is not fetched again.");
-        plan.incomplete.map_or(Ok(ExitCode::SUCCESS), |reason| bail!("{reason}. Run this again later"))
+        Ok(ExitCode::SUCCESS)
     }
 
     async fn show(&self, plan: &BlockPlan) {
         say(format_args!("{}: {}", plan.image, counted(plan.digests.len(), "manifest")));
         for BlockedPlace { repository, digest, tags } in &plan.places {
             let names = if tags.is_empty() { String::new() } else { format!(":{}", tags.join(", ")) };
-            let how = if plan.digests.contains(digest) { "" } else { " (another index with one of them)" };
+            let how = if plan.digests.contains(digest) { "" } else { " (an index that lists a blocked manifest)" };
             say(format_args!("  {:.19}…  {repository}{names}{how}", digest.to_string()));
         }
         for digest in plan.digests.iter().filter(|digest| plan.places.iter().all(|place| place.digest != **digest)) {
@@ -104,9 +110,11 @@ impl BlockCommand {
         }
         plan.used_by.iter().for_each(|user| say(format_args!("  used by    {user}")));
         match self.pulls(&plan.digests).await {
+            Ok(pulls) if pulls.is_empty() => say("  No pulls are recorded. Nodes with auth = off keep no audit log."),
             Ok(pulls) => pulls.iter().for_each(|line| say(format_args!("  pulled by  {line}"))),
-            Err(error) => complain(format_args!("warning: it is unknown who pulled it: {error:#}")),
+            Err(error) => complain(format_args!("warning: cannot read the audit log: {error:#}")),
         }
+        plan.incomplete.iter().for_each(|reason| complain(format_args!("warning: {reason}")));
         say("A block cannot stop");
         plan.gaps.iter().for_each(|gap| say(format_args!("  - {gap}")));
     }
@@ -128,9 +136,9 @@ impl BlockCommand {
         }
         let line = |(who, times): (String, Vec<String>)| {
             format!(
-                "{who}, {} since {:.16}",
+                "{who}, {} since {:.16} UTC",
                 counted(times.len(), "request"),
-                times.iter().min().map_or("", String::as_str)
+                times.iter().min().map_or_else(String::new, |time| time.replace('T', " "))
             )
         };
         let earlier = is_cut.then(|| "perhaps others before: see `flotilla audit --digest`".to_owned());
@@ -154,7 +162,11 @@ impl Unblock {
         };
         let (lifted, kept): (Vec<_>, Vec<_>) =
             texts.iter().filter_map(|text| Block::parse(text).ok()).partition(is_named);
-        ensure!(!lifted.is_empty(), "no block has this name or image; `flotilla get block` prints all");
+        let images = Vec::from_iter(kept.iter().take(LISTED_MAX).map(|block| block.image.as_str())).join(", ");
+        ensure!(
+            !lifted.is_empty(),
+            "no block has this name or image. Blocked are [{images}]; `flotilla get block` prints all"
+        );
         for Block { name, .. } in &lifted {
             change(&self.node, Method::DELETE, &format!("/api/v1/documents/block/{name}"), |request| request).await?;
         }

@@ -7,8 +7,10 @@ use flotilla_raft::{DocumentName, InvalidName};
 use reqwest::{Method, RequestBuilder, Response};
 
 use super::api::{self, Node};
+use super::confirm;
 use super::input;
 use super::output::{complain, say, table};
+use super::stopped::{decides_on_pods, show_stopped};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
 use crate::documents::join;
 
@@ -69,6 +71,10 @@ pub(super) struct Rollback {
     /// Restore the version that was in force at this revision
     #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     to: u64,
+
+    /// Do not ask, even if images that are in use could not start again
+    #[arg(long)]
+    yes: bool,
 
     #[command(flatten)]
     node: Node,
@@ -148,7 +154,15 @@ impl Rollback {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/api/v1/documents/{}/rollback", self.document);
         let fill = |request: RequestBuilder| request.json(&DocumentRollback { revision: self.to });
-        api::run(change(&self.node, Method::POST, &path, fill))
+        api::run(async {
+            // If there was no such version, the request below says so.
+            let text =
+                text_at(&self.node, &self.document, self.to).await.ok().filter(|_| decides_on_pods(&self.document));
+            if show_stopped(&self.node, Vec::from_iter(text)).await && !self.yes {
+                ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
+            }
+            change(&self.node, Method::POST, &path, fill).await
+        })
     }
 }
 
@@ -188,7 +202,7 @@ pub(super) async fn show_changes(answer: Response) -> anyhow::Result<()> {
     }
     ensure!(
         unconfirmed.is_empty(),
-        "not confirmed by {}: such a node may not follow this until it has caught up. See `flotilla status`",
+        "not confirmed by {}, which may act as before until it catches up. The change is in force on all other nodes",
         unconfirmed.join(", ")
     );
     Ok(())

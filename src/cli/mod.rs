@@ -35,6 +35,7 @@ mod scrub;
 mod secret;
 mod serve;
 mod status;
+mod stopped;
 #[cfg(test)]
 mod surface_tests;
 mod tag;

@@ -55,10 +55,7 @@ impl RunningCommand {
     /// Returns whether all of them could be fetched.
     async fn fetch(&self, images: &[RunningImage]) -> anyhow::Result<bool> {
         let (mut is_complete, mut limiting) = (true, BTreeSet::new());
-        // A policy may only lack a signature.
-        for RunningImage { image, digests, .. } in
-            images.iter().filter(|one| one.cached && (one.missing.is_some() || one.refusal.is_some()))
-        {
+        for RunningImage { image, digests, .. } in images.iter().filter(|one| one.can_be_fetched()) {
             let registry = ImageReference::parse(image)?.registry;
             if limiting.contains(&registry) {
                 continue;
@@ -73,7 +70,7 @@ impl RunningCommand {
                 is_complete = false;
             }
             if status == StatusCode::TOO_MANY_REQUESTS {
-                complain(format_args!("leaving out the other images of {registry}: run this again later"));
+                complain(format_args!("{registry} limits pulls; skipping its other images. Run this again later"));
                 limiting.insert(registry);
             }
         }
@@ -90,7 +87,7 @@ fn text(found: &RunningImages) -> String {
             [&*one.image, &one.pods.to_string(), one.origin()].into_iter().chain(answers).chain([&*one.obstacles()]),
         );
     }
-    let can_fetch = found.images.iter().any(|one| one.cached && one.missing.is_some());
+    let can_fetch = found.images.iter().any(|one| one.can_be_fetched() && one.missing.is_some());
     let advice = if can_fetch { "`flotilla running --fetch` stores what is missing of cached images.\n" } else { "" };
     format!("{}\n{advice}{}", table.trim_fmt(), found.summary())
 }

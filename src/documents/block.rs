@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use flotilla_raft::Tag;
 use flotilla_storage::{Algorithm, Digest};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -61,7 +62,17 @@ impl Block {
 
     /// The text of the block of an image.
     pub(crate) fn write(image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
-        let (name, list) = (Self::name_for(image), if digests.is_empty() { " []" } else { "" });
+        Self::write_as(&Self::name_for(image), image, reason, digests)
+    }
+
+    /// The text of this block with further digests; `None` if it has them all.
+    pub(crate) fn widened(&self, more: &[Digest]) -> Option<String> {
+        let digests: BTreeSet<_> = self.digests.iter().chain(more).copied().collect();
+        (digests.len() > self.digests.len()).then(|| Self::write_as(&self.name, &self.image, &self.reason, &digests))
+    }
+
+    fn write_as(name: &str, image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
+        let list = if digests.is_empty() { " []" } else { "" };
         let mut text =
             format!("kind: block\nname: {name}\nimage: {}\nreason: {}\ndigests:{list}\n", json!(image), json!(reason));
         text.extend(digests.iter().map(|digest| format!("- {digest}\n")));
@@ -131,10 +142,10 @@ impl Blocks {
         self.by_digest.get(digest)
     }
 
-    /// The block of an image's tag. Once the tag `is_resolved` to a digest, that decides: the tag may have moved to a fix.
-    pub(crate) fn of_name(&self, image: &ImageReference, is_resolved: bool) -> Option<&Arc<Block>> {
-        let tagged = ImageReference { digest: None, ..image.clone() };
-        self.by_name.get(&tagged.to_string()).filter(|block| !is_resolved || block.digests.is_empty())
+    /// The block of a tag of `REGISTRY/REPOSITORY`. Once the tag `is_resolved` to a digest, that decides: the tag may have moved
+    /// to a fix.
+    pub(crate) fn of_name(&self, name: &str, tag: &Tag, is_resolved: bool) -> Option<&Arc<Block>> {
+        self.by_name.get(&format!("{name}:{tag}")).filter(|block| !is_resolved || block.digests.is_empty())
     }
 }
 
@@ -172,7 +183,9 @@ mod tests {
     fn a_blocked_tag_is_denied_by_name_only_while_its_digest_is_unknown() {
         let text = Block::write("docker.io/library/a:1", "x", &[Digest::of(Algorithm::Sha256, b"")].into());
         let blocks = Blocks::new(vec![Arc::new(Block::parse(&text).unwrap())]);
-        let is_denied = |image, is_resolved| blocks.of_name(&one_image(image).unwrap(), is_resolved).is_some();
-        assert!(is_denied("a:1", false) && !is_denied("a:1", true) && !is_denied("a:2", false));
+        let is_denied = |tag: &str, is_resolved| {
+            blocks.of_name("docker.io/library/a", &tag.parse().unwrap(), is_resolved).is_some()
+        };
+        assert!(is_denied("1", false) && !is_denied("1", true) && !is_denied("2", false));
     }
 }

@@ -68,7 +68,8 @@ impl Defined {
         };
         let wanted = Some(format!("{kind}:{name}")).filter(|wanted| !self.0.contains(wanted))?;
         let similar = self.0.iter().find(|known| strsim::osa_distance(known, &wanted) == 1);
-        let advice = similar.map_or_else(String::new, |similar| format!("; did you mean {similar}?"));
+        let advice = similar
+            .map_or_else(String::new, |similar| format!("; did you mean {}?", similar.trim_start_matches("signer:")));
         Some(match kind {
             "group" => format!("nobody is in the group {name} yet{advice}"),
             _ => format!("there is no {kind} {name} yet{advice}"),

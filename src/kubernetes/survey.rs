@@ -83,9 +83,14 @@ impl Kubernetes {
             })
             .await?;
         }
-        if let Some(release) = release {
-            survey.webhook = self.webhook_reach(release).await?;
-        }
+        survey.webhook = match release {
+            Some(release) => self.webhook_reach(release).await?,
+            // The name that `flotilla policy webhooks` uses. They may have another one.
+            None => match self.webhook_reach("flotilla").await? {
+                WebhookReach::None => WebhookReach::Unknown,
+                reach => reach,
+            },
+        };
         Ok(survey)
     }
 
@@ -137,7 +142,7 @@ impl Survey {
             let Some(text) = text.as_str() else { continue };
             // The webhook adds a digest to the tag in a template. A new pod would be made from that tag.
             let (name, pinned) = match text.split_once('@') {
-                Some((name, digest)) if is_owned(object) && self.images.contains_key(name) => {
+                Some((name, digest)) if kind == "Pod" && is_owned(object) && self.images.contains_key(name) => {
                     (name, digest.parse().ok())
                 }
                 _ => (text, None),

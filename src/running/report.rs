@@ -6,7 +6,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::stored::ImageSupply;
+use super::stored::{BLOCKED, ImageSupply};
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 
 /// How many workloads and namespaces are named for an image.
@@ -111,11 +111,18 @@ impl RunningImage {
         }
     }
 
+    /// Whether fetching it may help. A policy may only lack a signature.
+    pub(crate) fn can_be_fetched(&self) -> bool {
+        self.cached && self.missing.as_ref().map_or(self.refusal.is_some(), |missing| missing != BLOCKED)
+    }
+
     /// Why it would not start; empty if it would.
     pub(crate) fn obstacles(&self) -> String {
         let unasked =
             (self.repository.is_some() && !self.pulled_here).then_some("machines are not set up to pull it from here");
-        let all: Vec<_> = self.missing.as_deref().into_iter().chain(unasked).chain(self.refusal.as_deref()).collect();
+        // The refusal names the block.
+        let missing = self.missing.as_deref().filter(|missing| *missing != BLOCKED || self.refusal.is_none());
+        let all: Vec<_> = missing.into_iter().chain(unasked).chain(self.refusal.as_deref()).collect();
         all.join("; ")
     }
 }

@@ -12,6 +12,9 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::oci::manifests;
 use crate::oci::platform::{Platform, images_for};
 
+/// The lack of an image that cannot be pulled, even if it is here.
+pub(super) const BLOCKED: &str = "it is blocked";
+
 /// What this registry has of an image.
 #[derive(Default)]
 pub(super) struct ImageSupply {
@@ -55,12 +58,12 @@ impl Running {
         let registry = self.oci.consensus.registry();
         let tagged = image.tag.as_ref().map(|tag| registry.tag(repository, tag)).transpose()?.flatten();
         let Some(digest) = image.digest.or(tagged.map(|tag| tag.digest)) else {
-            return Ok(Some("its tag is not here".to_owned()));
+            return Ok(Some("the tag is not stored here".to_owned()));
         };
         let mut images = vec![digest];
         if let Some(index) = registry.manifest(repository, &digest)?.filter(|record| !record.manifests.is_empty()) {
             let Ok(body) = manifests::bytes(&self.oci, &digest, &index).await else {
-                return Ok(Some("no node that answers has its index".to_owned()));
+                return Ok(Some("its index is not on any reachable node".to_owned()));
             };
             let wanted = platforms.to_vec();
             let read =
@@ -85,7 +88,7 @@ impl Running {
     ) -> Result<Option<&'static str>, HttpError> {
         let registry = self.oci.consensus.registry();
         if registry.blocked_by(digest)?.is_some() {
-            return Ok(Some("it is blocked"));
+            return Ok(Some(BLOCKED));
         }
         let Some(record) = registry.manifest(repository, digest)? else { return Ok(Some("a manifest is missing")) };
         for blob in &record.blobs {

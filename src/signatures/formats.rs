@@ -76,7 +76,12 @@ pub(crate) fn signatures_in(manifest: &[u8]) -> Vec<Layer> {
 
 /// Whether annotations say that a statement has another type.
 pub(super) fn hints_otherwise<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a String)>, kind: &str) -> bool {
-    annotations.into_iter().any(|(name, hint)| TYPE_HINTS.contains(&name.as_str()) && hint != kind)
+    hint(annotations).is_some_and(|hint| hint != kind)
+}
+
+/// The type of a statement according to annotations. Nobody has signed them.
+pub(super) fn hint<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a String)>) -> Option<&'a String> {
+    annotations.into_iter().find(|(name, _)| TYPE_HINTS.contains(&name.as_str())).map(|(_, hint)| hint)
 }
 
 impl Layer {
@@ -116,7 +121,7 @@ impl Layer {
                 envelope.ok_or("the bundle signs a file, not an image: use `cosign sign`")?.open(signers)
             }
             Some(Format::Notation) | None => {
-                Err("signatures of Notation are not supported: sign with cosign as well".to_owned())
+                Err("Notation signatures are not supported: also sign with cosign".to_owned())
             }
         }
     }

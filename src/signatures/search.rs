@@ -1,7 +1,7 @@
 //! Finds the signatures of a manifest in a repository, at one revision: its referrers, and cosign's tags.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -9,13 +9,16 @@ use bytes::Bytes;
 use flotilla_raft::{ManifestRecord, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
-use super::formats::{COUNT_MAX, Layer, SIZE_MAX, hints_otherwise, signatures_in};
+use super::formats::{COUNT_MAX, Layer, SIZE_MAX, hint, hints_otherwise, signatures_in};
 use super::{Signers, Statement};
 use crate::documents::demand::APPROVAL;
 use crate::http::memory::Share;
 
 /// The most referrers among which the newest are chosen.
 const REFERRERS_MAX: usize = 10_000;
+
+/// For how many kinds of statements the newest referrers are fetched.
+const KINDS_MAX: usize = 4;
 
 /// Reads content that is not part of the state, but a file on some nodes.
 pub(crate) trait Files {
@@ -33,12 +36,37 @@ pub(crate) struct Attached {
     pub(crate) statement: Result<Arc<Statement>, Unusable>,
 }
 
-/// Why a signature says nothing.
+/// Why a signature cannot be used.
 pub(crate) enum Unusable {
-    /// It never will.
+    /// It is invalid; a retry will not help.
     Invalid(String),
     /// It cannot be read now.
     Unread(String),
+}
+
+/// The referrers that a search for any kind may read. Blocks.
+///
+/// # Errors
+/// Damaged data.
+pub(crate) fn newest_of_each_kind(
+    registry: &Registry,
+    repository: &RepositoryName,
+    subject: &Digest,
+) -> Result<BTreeSet<Digest>, StorageError> {
+    let (mut listed, mut found, mut counts) = (Vec::new(), Vec::new(), HashMap::new());
+    registry.referrers(repository, subject, None, |digest, referrer| {
+        listed.push((digest, hint(referrer.annotations.iter().map(|(name, hint)| (name, hint))).cloned()));
+        if listed.len() < REFERRERS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    for (digest, kind) in listed {
+        found.extend(registry.manifest(repository, &digest)?.map(|record| (Reverse(record.revision), digest, kind)));
+    }
+    found.sort();
+    let newest = found.into_iter().filter_map(|(_, digest, kind)| {
+        let count = counts.entry(kind).and_modify(|count| *count += 1).or_insert(1);
+        (*count <= COUNT_MAX).then_some(digest)
+    });
+    Ok(newest.take(KINDS_MAX * COUNT_MAX).collect())
 }
 
 /// A search in one repository. Its methods block.

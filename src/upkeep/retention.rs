@@ -251,11 +251,14 @@ impl Upkeep {
         })
     }
 
-    /// Whether a tag belongs to an image of its repository, as signatures do. Then it is kept as long as that image.
+    /// Whether a tag belongs to an image of its repository, as signatures do. Then it is kept as long as that image
+    /// can be restored.
     fn is_companion(&self, repository: &RepositoryName, tag: &Tag, in_use: &InUse) -> Result<bool, StorageError> {
         let Some(subject) = tag.companion_of() else { return Ok(false) };
+        let registry = self.blobs.consensus().registry();
         Ok(in_use.holds_signatures(repository)
-            || self.blobs.consensus().registry().manifest(repository, &subject)?.is_some())
+            || registry.manifest(repository, &subject)?.is_some()
+            || registry.former_manifest(repository, &subject)?.is_some())
     }
 
     /// Whether a rule keeps a manifest because it, or one of the children of an index, was pulled recently. Putting or
@@ -299,11 +302,15 @@ impl Upkeep {
                 Some(kept) => self.was_pulled(repository, kept, &untagged.digest, untagged.since_ms)?,
                 None => false,
             };
-            let is_signature = in_use.holds_signatures(repository)
-                && consensus
-                    .registry()
-                    .manifest(repository, &untagged.digest)?
-                    .is_some_and(|record| record.subject.is_some());
+            let is_signature =
+                match consensus.registry().manifest(repository, &untagged.digest)?.and_then(|record| record.subject) {
+                    // A rollback may still bring its image back.
+                    Some(subject) => {
+                        in_use.holds_signatures(repository)
+                            || consensus.registry().former_manifest(repository, &subject)?.is_some()
+                    }
+                    None => false,
+                };
             if !is_kept && !is_signature && !in_use.has_digest(repository, &untagged.digest) {
                 found.push(untagged);
             }

@@ -34,8 +34,8 @@ const STATEMENTS: [&str; 4] = [
 
 /// The images whose attestations have been looked for.
 pub(super) struct Attestations {
-    /// When to look again.
-    due: Cache<(RepositoryName, Digest), Instant>,
+    /// When to look again, with and without signers.
+    due: Cache<(RepositoryName, Digest, bool), Instant>,
     running: RunningOnce<()>,
 }
 
@@ -49,7 +49,7 @@ impl Fetcher {
     /// Begins to fetch the attestations for a manifest that a client pulls: for an index, those of the platforms that are here.
     /// If there are signers, also fetches its signatures.
     pub(super) fn fetch_attestations(&self, cached: &Cached, pulled: Digest) {
-        let key = (cached.repository.clone(), pulled);
+        let key = (cached.repository.clone(), pulled, self.wants_signatures().unwrap_or_default());
         if self.0.attestations.due.get(&key).is_some_and(|due| due > Instant::now()) {
             return;
         }

@@ -90,7 +90,7 @@ impl Fetcher {
                 if !is_known {
                     *full = Some((quota.repositories.clone(), Instant::now()));
                 }
-                // Apply decides whether it is part of one.
+                // The state machine decides whether the blob belongs to a signature.
                 return registry.has_room_for_signature(&rules, &cached.repository, size);
             }
         }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::running::RunningOnce;
 use super::stored::blobs_in;
 use super::{COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
+use crate::documents::image_reference::ImageReference;
 use crate::http::error::{Code, HttpError};
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::oci::extract::Reference;
@@ -126,6 +127,7 @@ impl Fetcher {
             }
             Reference::Digest(_) => {}
             Reference::Tag(tag) => {
+                self.check_name_is_not_blocked(cached, tag)?;
                 let known = self.0.manifests.compared.get(&(cached.repository.clone(), tag.clone()));
                 let lasts = |known: &Compared| known.warning.as_ref().map_or(fresh_for, |_| fresh_for.min(RETRY_EVERY));
                 if let Some(Compared { warning, is_refused, blocked, .. }) =
@@ -150,6 +152,26 @@ impl Fetcher {
         // It continues, so a later request gets the new version.
         let found = tokio::time::timeout(COMPARED_WITHIN, found).await.unwrap_or_else(|_| Err(cached.late()));
         Ok(found.unwrap_or_else(|problem| Fetched::stale(&problem)))
+    }
+
+    /// A tag whose digest was unknown when it was blocked must not be fetched later.
+    fn check_name_is_not_blocked(&self, cached: &Cached, tag: &Tag) -> Result<(), RemoteError> {
+        // A block that cannot be read still holds for its digests.
+        let blocks = self.0.upkeep.documents().blocks(self.0.oci.consensus.registry()).unwrap_or_default();
+        let is_this = |image: ImageReference| {
+            let is_at_upstream = image.registry == cached.upstream.registry() && image.repository == cached.remote;
+            image.tag.as_ref() == Some(tag) && (is_at_upstream || image.repository == cached.repository)
+        };
+        match blocks
+            .iter()
+            .find(|block| block.digests.is_empty() && ImageReference::parse(&block.image).is_ok_and(is_this))
+        {
+            Some(block) => {
+                let message = format!("this image is blocked (block/{}): {}", block.name, block.reason);
+                Err(RemoteError::new(StatusCode::FORBIDDEN, message))
+            }
+            None => Ok(()),
+        }
     }
 
     /// As [`Fetcher::manifest`], for a manifest that is of no use unless it is stored.

@@ -13,6 +13,7 @@ use crate::oci::extract::Reference;
 use crate::oci::manifests;
 use crate::remote::RemoteError;
 use crate::signatures::formats::{COUNT_MAX, SIZE_MAX, signatures_in};
+use crate::signatures::search::newest_of_each_kind;
 
 /// For how many images the last attempt is remembered, and for how many signatures are fetched at a time.
 const REMEMBERED_MAX: usize = 100_000;
@@ -71,8 +72,11 @@ impl Fetcher {
 
     async fn fetch_all_signatures(&self, cached: &Cached, subject: Digest) -> Result<(), RemoteError> {
         let referrers = self.list(cached, Some(subject)).await;
-        let digests =
-            referrers.names.iter().take(COUNT_MAX).filter_map(|name| name.parse().ok()).map(Reference::Digest);
+        let (registry, repository) = (self.0.oci.consensus.registry().clone(), cached.repository.clone());
+        let mut digests = blocking(move || newest_of_each_kind(&registry, &repository, &subject)).await??;
+        // Those that could not be stored with the list, so that the reason is reported.
+        digests.extend(referrers.names.iter().take(COUNT_MAX).filter_map(|name| name.parse::<Digest>().ok()));
+        let digests = digests.into_iter().map(Reference::Digest);
         let tags =
             [".sig", ".att"].into_iter().filter_map(|suffix| Tag::companion(&subject, suffix)).map(Reference::Tag);
         let mut result = referrers.error.clone().map_or(Ok(()), Err);

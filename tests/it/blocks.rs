@@ -47,6 +47,10 @@ fn no_node_serves_or_admits_a_blocked_image_in_any_form_although_the_leader_is_k
             .header("flotilla-revision")
             .unwrap_or_default()
             .to_owned();
+        // Otherwise, a node would find the new version below before the block.
+        for client in each(cluster) {
+            client.manifest("hub/tool", "v1").await?.expect(&[200])?;
+        }
         let platform = client.manifest("hub/tool", &platforms[0]).await?.expect(&[200])?;
         // Somebody has copied one platform, and the upstream has a new version under two tags.
         let layers = [platform.json()["config"].clone(), platform.json()["layers"][0].clone()];
@@ -191,6 +195,10 @@ fn a_blocked_image_is_kept_as_evidence_and_is_blocked_after_a_restore() -> Resul
             let manifest = client.manifest("team/app", reference).await?.expect(&[200])?.json();
             client.pull_blob("team/app", manifest["layers"][0]["digest"].as_str().unwrap_or_default()).await?;
         }
+        // A block with the same name, which only knows what the tag has been here.
+        block(restored, "team/app:live").await?;
+        succeeds(restored, &["import", &archive]).await?;
+        is_blocked(&client, &format!("/v2/team/app/manifests/{}", first.digest)).await?;
         Ok(())
     })
 }
@@ -221,13 +229,20 @@ fn a_block_names_who_pulled_the_image_and_the_nodes_that_did_not_confirm() -> Re
 
 #[test]
 fn a_tag_whose_upstream_is_away_is_denied_by_name_and_the_command_says_so() -> Result<()> {
-    on_registries(async |_, proxy, cluster| {
-        cluster.client().apply(&settings(&proxy.url, "")).await?;
+    on_registries(async |origin, proxy, cluster| {
+        cluster.client().apply(&settings(&proxy.url, NAMES)).await?;
+        push_small(origin, "tool", "v1").await?;
         proxy.now(|_| status(503));
         let (done, said) = command(cluster, &["block", "hub.example/tool:v1", "--reason", "CVE-1", "--yes"]).await?;
         ensure!(!done && said.contains("Run this again later"), "{said}");
-        let (_, said) = command(cluster, &["policy", "explain", "hub.example/tool:v1", "-n", "any"]).await?;
-        ensure!(said.contains("may not run in any namespace") && said.contains("CVE-1"), "{said}");
+        proxy.now(|_| None);
+        is_blocked(&cluster.client(), "/v2/hub/tool/manifests/v1").await?;
+        for image in ["hub.example/tool:v1", "reg.example/hub/tool:v1"] {
+            let (_, said) = command(cluster, &["policy", "explain", image, "-n", "any"]).await?;
+            ensure!(said.contains("may not run in any namespace") && said.contains("CVE-1"), "{said}");
+        }
+        let (done, said) = command(cluster, &["block", "typo.example/tool:v1", "--reason", "CVE-1", "--yes"]).await?;
+        ensure!(!done && said.contains("no pull is stopped"), "{said}");
         Ok(())
     })
 }

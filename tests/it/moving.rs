@@ -40,7 +40,7 @@ fn what_another_registry_cannot_provide_is_named_and_the_rest_is_copied() -> Res
         ensure!(tags_of(&client, "team/app").await? == ["v1", "v2"] && tags_of(&client, "old").await? == ["v1"]);
 
         let (done, said) = flotilla(&["import", &proxy.url, "--url", url, "--repository", "Team/Upper"]).await?;
-        ensure!(!done && said.contains("lower-case letters"), "{said}");
+        ensure!(!done && said.contains("write \"team/upper\""), "{said}");
         proxy.now(|_| None);
         let (done, said) = flotilla(&["import", &proxy.url, "--url", url]).await?;
         ensure!(done && said.contains("Imported 3 manifests; changed 3 tags."), "{said}");

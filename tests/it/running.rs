@@ -147,7 +147,7 @@ async fn limits_end_the_fetching(proxy: &Proxy, cluster: &Cluster) -> Result<()>
     let (done, said) =
         tokio::time::timeout(Duration::from_secs(60), command(cluster, &["running", "--fetch"])).await??;
     ensure!(
-        !done && said.matches("fetching hub.example").count() == 1 && said.contains("run this again later"),
+        !done && said.matches("fetching hub.example").count() == 1 && said.contains("Run this again later"),
         "{said}"
     );
     proxy.now(|_| None);

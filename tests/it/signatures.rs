@@ -196,7 +196,7 @@ fn a_key_is_rotated_by_a_second_signer() -> Result<()> {
 fn signatures_of_notation_are_refused_with_the_reason() -> Result<()> {
     signing(async |it| {
         attach(&it.client, "app", Some(&it.digest), "application/jose+json", &json!({})).await?;
-        it.denies("signed", APP, "Notation are not supported").await
+        it.denies("signed", APP, "Notation signatures are not supported").await
     })
 }
 
@@ -220,6 +220,51 @@ fn retention_keeps_the_signatures_in_the_repository_of_a_signer() -> Result<()> 
         .await?;
         it.admits("signed", APP).await?;
         it.admits("signed", &format!("quay.io/any/name@{}", it.digest)).await
+    })
+}
+
+#[test]
+fn an_image_that_retention_deleted_is_restored_with_its_signature() -> Result<()> {
+    signing(async |it| {
+        it.key.sign(&it.client, "app", &it.digest).await?;
+        let revision = it.client.get("/api/v1/images").await?.json()["revision"].to_string();
+        let rules = "kind: retention\nrules: [{repositories: app, keep_tags: [none]}]";
+        it.client.apply(&format!("kind: settings\n{NAMES}garbage_grace: 1s\n---\n{rules}")).await?;
+        let (marker, _) = push_small(it.cluster, "app", "marker").await?;
+        let is_deleted = async |digest: &str| {
+            for path in ["/api/v1/retention/run", "/api/v1/gc/run"] {
+                it.client.post(path).await?.expect(&[200])?;
+            }
+            anyhow::Ok(it.client.manifest("app", digest).await?.expect(&[404])?)
+        };
+        until_ok(SOON, "the image is deleted", async || {
+            is_deleted(&it.digest).await.and(is_deleted(&marker.digest).await)
+        })
+        .await?;
+        // The signature has had no image for longer than this one has had no tag.
+        let (later, _) = push_small(it.cluster, "app", "later").await?;
+        until_ok(SOON, "a later image is deleted", async || is_deleted(&later.digest).await).await?;
+        succeeds(it.cluster, &["tag", "rollback", "app:v1", "--to", &revision]).await?;
+        it.admits("signed", APP).await
+    })
+}
+
+#[test]
+fn daily_scans_at_the_upstream_do_not_hide_the_approval() -> Result<()> {
+    on_registries_with(single(), async |origin, proxy, cluster| {
+        let it = Signing::on(cluster, &settings(&proxy.url, NAMES)).await?;
+        let (client, digest) = (origin.client(), push_small(origin, "tool", "v1").await?.0.digest);
+        // Referrers are listed by their digests, so most of these come before a signature that is among the last.
+        for day in 1..100 {
+            attach(&client, "tool", Some(&digest), BUNDLE, &it.key.bundle(&digest, SCAN, &scan(-day))?).await?;
+        }
+        for _ in 0..200 {
+            match sha256(&it.key.sign(&client, "tool", &digest).await?) {
+                last if last.as_str() >= "sha256:e" => break,
+                early => client.delete(&format!("/v2/tool/manifests/{early}")).await?.expect(&[202])?,
+            };
+        }
+        until_ok(SOON, "its signature is fetched", async || it.admits("signed", "hub.example/tool:v1").await).await
     })
 }
 

@@ -213,7 +213,7 @@ fn a_deletion_that_was_cut_off_is_finished_by_the_next_request() -> Result<()> {
         client.manifest(repository, &pushed.digest).await?.expect(&[200])?;
         client.manifest(repository, &format!("t{:05}", TAGS - 1)).await?.expect(&[200])?;
 
-        client.delete(&path).await?.expect(&[202])?;
+        client.clone().with_timeout(4 * SOON).delete(&path).await?.expect(&[202])?;
         is_error(&client.manifest(repository, &pushed.digest).await?, &[404], &["MANIFEST_UNKNOWN"])?;
         ensure!(tags_of(&client, repository).await?.is_empty());
         Ok(())

@@ -470,16 +470,25 @@ impl Import {
             if !blocked.iter().any(|digest| digests.contains(digest)) {
                 continue;
             }
-            // The block that is here may have grown since.
-            let put = |request: RequestBuilder| request.timeout(api::PATIENCE).header("if-none-match", "*").body(text);
-            let answer = self.node.open(Method::PUT, "/api/v1/documents?restore=true", put).await?;
-            if answer.status() != StatusCode::PRECONDITION_FAILED {
-                let applied = api::accepted(answer).await;
-                applied.with_context(|| format!("nothing was imported, because {image} has to be blocked first"))?;
+            let applied = self.apply_block(&name, &blocked, text).await;
+            if applied.with_context(|| format!("nothing was imported, because {image} has to be blocked first"))? {
                 say(format_args!("Blocked {image}, as it was when it was exported (block/{name})."));
             }
         }
         Ok(())
+    }
+
+    /// Creates a block, or adds its digests to the one with its name. Returns whether that changed anything.
+    async fn apply_block(&self, name: &str, digests: &[Digest], text: String) -> anyhow::Result<bool> {
+        let path = format!("/api/v1/documents/block/{name}");
+        let here = self.node.open(Method::GET, &path, |request| request.timeout(api::PATIENCE)).await?;
+        let text = match here.status() {
+            StatusCode::NOT_FOUND => Some(text),
+            _ => Block::parse(&api::accepted(here).await?.text().await?)?.widened(digests),
+        };
+        let Some(text) = text else { return Ok(false) };
+        self.node.send(Method::PUT, "/api/v1/documents?restore=true", |request| request.body(text)).await?;
+        Ok(true)
     }
 
     /// Applies the documents in the archive, or says that there are some.
