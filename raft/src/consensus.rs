@@ -543,5 +543,8 @@ impl Consensus {
             Ok(Err(problem)) => tracing::warn!(error = %problem, "could not sync the log while stopping"),
             Err(_) => tracing::warn!("could not sync the log while stopping: the disk took too long"),
         }
+        // Dropping the state would flush it too, but the process may exit first. The log repeats whatever is missing.
+        let registry = self.registry().clone();
+        let _ = tokio::time::timeout(SYNC_LIMIT, tokio::task::spawn_blocking(move || registry.flush())).await;
     }
 }

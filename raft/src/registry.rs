@@ -54,6 +54,11 @@ impl Registry {
         Self { store }
     }
 
+    /// Makes all applied changes durable. Blocks.
+    pub(crate) fn flush(&self) -> Result<(), StorageError> {
+        self.store.flush()
+    }
+
     /// The parts of a long row are read one after the other. If apply replaces the row in the meantime, it looks damaged.
     /// It only is if nothing was written while it was read.
     fn row<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
