@@ -98,7 +98,8 @@ bench: ## Show where the benchmarks are documented
 image: ## Build a container image with buildah: target/image/*.tar
 	deploy/build-image
 
-release: tools ## Build the files of a release, and start each of them once: target/release-files/
+release: ## Build the files of a release for x86-64 and arm64, and start each of them: target/release-files/
+	.ci/tools --release
 	cargo build --release --workspace --bin chaos-tests --locked
 	deploy/release
 

@@ -114,6 +114,11 @@ enum Scenario {
     },
     /// A real kubelet pulls private images without a Secret, with the credential provider that the Helm chart installs.
     PodLogins,
+    /// One of three nodes runs the program of another architecture: leaders are killed under load, and the states agree.
+    Mixed {
+        /// That program, or a script that runs it with an emulator.
+        program: PathBuf,
+    },
     /// Upgrades five nodes of the last release one by one under load, and back again: no pull fails, no push is lost.
     Upgrade,
     /// Compares the results of `flotilla drill` with those of an independent client.
@@ -242,6 +247,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Kubernetes { short } => scenarios::kubernetes(short, seed).await,
         Scenario::PodLogins => scenarios::pod_logins().await,
         Scenario::Signatures { images } => scenarios::signatures(images).await,
+        Scenario::Mixed { program } => scenarios::mixed(&program, seed).await,
         Scenario::Upgrade => scenarios::upgrade(seed).await,
         Scenario::Drill { times } => scenarios::drill(times, seed).await,
         Scenario::Damage => scenarios::damage::damage().await,

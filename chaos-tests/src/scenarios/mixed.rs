@@ -1,0 +1,103 @@
+//! One of three nodes runs the program of another architecture.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+
+use super::load::Load;
+use crate::checkers::Outage;
+use crate::cluster::{Cluster, Options, binary};
+use crate::history::longest_gap;
+use crate::wait::{until, until_ok};
+use crate::workload::Pushes;
+
+const WORKERS: usize = 2;
+
+/// An emulated node is slow.
+const WITHIN: Duration = Duration::from_secs(120);
+
+/// How often the leader is killed at most, until both programs have been leaders.
+const KILLS_MAX: usize = 30;
+
+/// Pushes that must succeed after each kill.
+const CONTINUED: usize = 10;
+
+/// Kills leaders of both kinds under load, and compares the states of the nodes. `other` starts the other program, with an
+/// emulator if it needs one.
+///
+/// # Errors
+/// A promise was broken, or the programs disagree.
+pub async fn mixed(other: &Path, seed: u64) -> anyhow::Result<()> {
+    let cluster = Cluster::start(Options::default()).await?;
+    let result = run(&cluster, other, seed).await;
+    cluster.judged(result)
+}
+
+async fn run(cluster: &Cluster, other: &Path, seed: u64) -> anyhow::Result<()> {
+    switch(cluster, other).await?;
+    let load = Load::start(cluster, seed, WORKERS, Pushes::PACE);
+    let history = &load.history;
+    let continues = async |from| {
+        let is_enough = async || (load.pushed(from, history.now()).len() >= CONTINUED).then_some(());
+        until(WITHIN, "pushes continue", is_enough).await
+    };
+    let (mut outages, mut kinds) = (Vec::new(), BTreeSet::new());
+    while kinds.len() < 2 {
+        ensure!(outages.len() < KILLS_MAX, "all {KILLS_MAX} leaders ran {kinds:?}");
+        continues(history.now()).await?;
+        let (leader, from) = (cluster.leader().await?, history.now());
+        let kind = if leader.name == cluster.node(0).name { "the other program" } else { "this machine's program" };
+        leader.kill();
+        continues(history.now()).await?;
+        let gap = longest_gap(&history.snapshot(), from, history.now());
+        println!("killed the leader {}, which ran {kind}: {gap:.2?} without an acknowledged push", leader.name);
+        leader.restart()?;
+        cluster.wait_ready(WITHIN).await?;
+        outages.push(Outage { node: leader.name.clone(), from, until: history.now() });
+        kinds.insert(kind);
+    }
+    load.end(cluster, &outages).await?;
+    checksums_agree(cluster).await?;
+    // At its start, a node adds up the checksum of all rows, and compares it with the stored one.
+    switch(cluster, &binary()?).await?;
+    println!("this machine's program finds the same checksum in the data of the other one");
+    Ok(())
+}
+
+/// Restarts the first node with this program.
+async fn switch(cluster: &Cluster, program: &Path) -> anyhow::Result<()> {
+    let node = cluster.node(0);
+    node.stop().await?;
+    node.set_program(program);
+    node.restart()?;
+    cluster.wait_ready(WITHIN).await
+}
+
+/// Nodes compare their checksums by themselves, and stop or report an error if they differ. Waits until each has done a whole
+/// comparison with all nodes at the same log index.
+async fn checksums_agree(cluster: &Cluster) -> anyhow::Result<()> {
+    let index = until_ok(WITHIN, "all nodes have applied the same entries", async || {
+        let status = cluster.status(cluster.node(0)).await?;
+        let indexes: BTreeSet<_> = status.nodes.iter().map(|node| node.applied_index).collect();
+        indexes.first().copied().flatten().filter(|_| indexes.len() == 1).with_context(|| format!("{indexes:?}"))
+    })
+    .await?;
+    let mut successes = BTreeSet::new();
+    until_ok(WITHIN, "all nodes compare their checksums", async || {
+        let status = cluster.client().get("/api/v1/cluster?tasks=true").await?.expect(&[200])?.json();
+        let tasks = status["tasks"].as_array().context("a list of tasks")?;
+        for task in tasks.iter().filter(|task| task["name"] == "state comparison") {
+            ensure!(task["last_error"].is_null(), "{task}");
+            successes.insert((task["node"].to_string(), task["last_success"].to_string()));
+        }
+        // The first one is older, and the second one may have begun earlier.
+        let rounds = |name: &str| successes.iter().filter(|(node, _)| node.trim_matches('"') == name).count();
+        ensure!(cluster.nodes().iter().all(|node| node.alive() && rounds(&node.name) >= 3), "{successes:?}");
+        Ok(())
+    })
+    .await?;
+    println!("all nodes agree on the checksum of the state at log index {index}");
+    Ok(())
+}
