@@ -53,8 +53,9 @@ fn respond(request: &str) -> anyhow::Result<Value> {
         !request.service_account_token.is_empty(),
         "the kubelet sent no token: the configuration of this provider needs tokenAttributes, and the pod a ServiceAccount"
     );
-    let registry = registry_of(&request.image)
-        .context("the image is not in this registry: remove other registries from matchImages of this provider")?;
+    let registry = registry_of(&request.image).context(
+        "the image has an invalid name or is on Docker Hub, which gets no tokens: correct matchImages of this provider",
+    )?;
     Ok(json!({
         "apiVersion": API_VERSION,
         "kind": "CredentialProviderResponse",

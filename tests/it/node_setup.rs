@@ -111,7 +111,10 @@ fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
     let response: Value = serde_json::from_slice(&command.output()?.stdout)?;
     ensure!(response["auth"][REGISTRY]["password"] == "a.b.c", "{response}");
 
+    ensure!(set_up(&["--mirror=https://127.0.0.1:5000", "--credentials-for=typo.example:5000"]).is_err());
+    fs::remove_dir_all(directory.join("bin"))?;
     set_up(&["--remove"])?;
+    ensure!(directory.join("bin").read_dir()?.count() == 1, "the kubelet would not start without a program");
     ensure!(provider()?["tokenAttributes"].is_null(), "{}", provider()?);
     Ok(())
 }

@@ -7,10 +7,10 @@ const CONFIG_FLAG: &str = "--image-credential-provider-config";
 const PROGRAMS_FLAG: &str = "--image-credential-provider-bin-dir";
 
 /// Where k3s and RKE2 look by default.
-const OF_RANCHER: &str = "/var/lib/rancher/credentialprovider";
+const RANCHER_DIRECTORY: &str = "/var/lib/rancher/credentialprovider";
 
 /// Other kubelets have no default, so this is our choice.
-const OF_OTHERS: &str = "/etc/kubernetes/credential-provider";
+const DEFAULT_DIRECTORY: &str = "/etc/kubernetes/credential-provider";
 
 /// The kubelet of a machine.
 #[derive(Debug, PartialEq)]
@@ -32,7 +32,7 @@ impl Kubelet {
     /// The kubelet of this distribution, if nobody has configured providers for it.
     pub(super) fn usual(root: &Path) -> Self {
         let rancher = rancher(root);
-        let directory = Path::new(if rancher.is_some() { OF_RANCHER } else { OF_OTHERS });
+        let directory = Path::new(if rancher.is_some() { RANCHER_DIRECTORY } else { DEFAULT_DIRECTORY });
         let (config, programs) = (directory.join("config.yaml"), directory.join("bin"));
         let advice = match rancher {
             Some(name) => restart(name),

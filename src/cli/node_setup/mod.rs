@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use reqwest::Url;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::signal::unix::{SignalKind, signal};
@@ -37,7 +37,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// How long to wait for DNS.
 const RESOLVE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Configure containerd on this machine to pull images from the registry.
+/// Configure containerd and the kubelet on this machine to pull images from the registry.
 ///
 /// containerd then tries each node until one answers. Its files are never changed unless this command wrote them. Works
 /// with k3s and RKE2, too. The Helm chart runs this command on every machine of a cluster.
@@ -62,8 +62,8 @@ pub(super) struct NodeSetup {
     #[arg(long)]
     no_fallback: bool,
 
-    /// Install the kubelet's credential provider, so that pods log in at this registry with their ServiceAccounts. May be
-    /// repeated. Never name a registry that is only mirrored: it would get their tokens. Kubelets before 1.34 do not
+    /// Install the kubelet's credential provider, so that pods log in to this registry with their ServiceAccounts. May be
+    /// repeated. Never name a registry that is only mirrored: it would get the pods' tokens. Kubelets before 1.34 do not
     /// start with this provider
     #[arg(long, value_name = "HOST[:PORT]", value_parser = own_registry)]
     credentials_for: Vec<String>,
@@ -84,6 +84,9 @@ pub(super) struct NodeSetup {
 
 impl NodeSetup {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        if let Some(other) = self.credentials_for.iter().find(|name| !self.registries.contains(name)) {
+            bail!("--credentials-for {other}: it would get the tokens of pods, but is not named with --registry");
+        }
         if self.remove {
             self.remove(|registry| self.registries.contains(registry))?;
             self.remove_provider()?;
@@ -137,7 +140,7 @@ impl NodeSetup {
         let installed = provider.install(&env::current_exe()?, &self.credentials_for);
         installed.context("cannot install the credential provider")?;
         Ok(format!(
-            "{}: the credential provider is in {}. For pods to pull without a secret, {}",
+            "{}: the credential provider is configured in {}. For pods to pull without a secret, {}",
             self.credentials_for.join(", "),
             kubelet.config.display(),
             kubelet.advice

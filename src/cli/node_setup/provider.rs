@@ -63,18 +63,23 @@ impl Provider {
 
     /// Removes the entry, then the program. Returns whether there was anything to remove.
     pub(super) fn remove(&self) -> anyhow::Result<bool> {
-        if !self.program.exists() {
+        let has_program = self.program.exists();
+        if !has_program && !fs::read_to_string(&self.config).is_ok_and(|config| config.contains(&self.name)) {
             return Ok(false);
         }
         let mut config = Config::open(&self.config)?;
         if config.providers.is_empty() || config.providers.iter().any(|other| other["name"] != *self.name) {
+            let has_entry = config.providers.iter().any(|entry| entry["name"] == *self.name);
             config.set(&self.name, None)?;
-            durable_file::remove(&self.program)?;
-            return Ok(true);
+            if has_program {
+                durable_file::remove(&self.program)?;
+            }
+            return Ok(has_entry || has_program);
         }
         let unused = self.entry(json!(["removed.invalid"]));
-        let was_used = !config.providers.contains(&unused);
+        let was_used = !has_program || !config.providers.contains(&unused);
         if was_used {
+            durable_file::create_dir_durably(self.program.parent().unwrap_or(&self.program))?;
             config.set(&self.name, Some(unused))?;
             self.write_program(PLACEHOLDER.as_bytes(), SystemTime::now())?;
         }
