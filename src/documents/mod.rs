@@ -120,7 +120,7 @@ impl Document {
             .or_else(|_| Self::read(line, &("\n".repeat(line - 1) + text), text, true))
             .or_else(|refusal| match Self::read(line, text, text, false) {
                 Ok(document) => Ok(Self { flaw: Some(refusal.0), ..document }),
-                Err(_) => Err(refusal),
+                Err(_) => Err(binary_data(line, text).unwrap_or(refusal)),
             })
     }
 
@@ -220,6 +220,14 @@ impl Document {
 /// The text is invalid. The message contains the line.
 pub(crate) fn yaml<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T, InvalidDocument> {
     syntax::yaml(text).map_err(InvalidDocument)
+}
+
+/// The error for a text with control characters. That of the parser would repeat one, which may be part of a key.
+fn binary_data(first_line: usize, text: &str) -> Option<InvalidDocument> {
+    let is_binary =
+        |line: &str| line.contains(|letter: char| letter.is_ascii_control() && !letter.is_ascii_whitespace());
+    let line = first_line + text.lines().position(is_binary)?;
+    Some(InvalidDocument(format!("line {line} contains binary data: remove it, or convert it to text such as PEM")))
 }
 
 /// Reads all documents in a new text, and refuses flaws. They are separated by `---` lines.
