@@ -132,9 +132,11 @@ fn obstacle(names: Names, pattern: &str) -> Option<String> {
 
 /// The part that keeps a pattern, or one of its choices in braces, from matching, if a single part does.
 fn wrong_part(names: Names, pattern: &str) -> Option<String> {
-    let (parts, one) = (parts(pattern), names.one());
+    // At the beginning, this also matches nothing at all, so its slash is no obstacle.
+    let rest = if names == Names::Images { pattern } else { pattern.trim_start_matches("**/") };
+    let (parts, one) = (parts(rest), names.one());
     if parts.is_empty() {
-        return Some("it is empty".to_owned());
+        return pattern.is_empty().then(|| "it is empty".to_owned());
     }
     let other = parts.iter().find_map(|(_, part)| match part {
         Part::Letter(letter) if !names.can_have(*letter) => Some(letter),
