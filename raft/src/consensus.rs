@@ -545,6 +545,9 @@ impl Consensus {
         }
         // Dropping the state would flush it too, but the process may exit first. The log repeats whatever is missing.
         let registry = self.registry().clone();
-        let _ = tokio::time::timeout(SYNC_LIMIT, tokio::task::spawn_blocking(move || registry.flush())).await;
+        let flushed = tokio::time::timeout(SYNC_LIMIT, tokio::task::spawn_blocking(move || registry.flush())).await;
+        if let Ok(Ok(Err(problem))) = flushed {
+            tracing::warn!(error = %problem, "could not flush the state while stopping");
+        }
     }
 }

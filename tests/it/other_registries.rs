@@ -325,6 +325,9 @@ fn an_upstream_is_a_problem_until_it_answers_or_is_removed() -> Result<()> {
         proxy.now(|_| None);
         // Without another pull, which might go to another node.
         views.lose(target, "upstream_failing").await?;
+        client.manifest("hub/app", "v1").await?.expect(&[200])?;
+        client.manifest("hub/app", "absent").await?.expect(&[404])?;
+        views.lose(target, "upstream_failing").await?;
         causes(429, "upstream_limiting").await?;
         client.apply("kind: settings\n").await?;
         views.lose(target, "upstream_limiting").await

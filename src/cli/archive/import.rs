@@ -21,7 +21,7 @@ use flotilla_storage::Digest;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
-use reqwest::header::{CONTENT_TYPE, LOCATION};
+use reqwest::header::{CONTENT_TYPE, ETAG, HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
 use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
@@ -482,12 +482,18 @@ impl Import {
     async fn apply_block(&self, name: &str, digests: &[Digest], text: String) -> anyhow::Result<bool> {
         let path = format!("/api/v1/documents/block/{name}");
         let here = self.node.open(Method::GET, &path, |request| request.timeout(api::PATIENCE)).await?;
+        // Otherwise, this could undo a block that somebody writes in the meantime.
+        let (condition, version) = match here.headers().get(ETAG) {
+            Some(version) => (IF_MATCH, version.clone()),
+            None => (IF_NONE_MATCH, HeaderValue::from_static("*")),
+        };
         let text = match here.status() {
             StatusCode::NOT_FOUND => Some(text),
             _ => Block::parse(&api::accepted(here).await?.text().await?)?.widened(digests),
         };
         let Some(text) = text else { return Ok(false) };
-        self.node.send(Method::PUT, "/api/v1/documents?restore=true", |request| request.body(text)).await?;
+        let put = |request: RequestBuilder| request.header(condition, version).body(text);
+        self.node.send(Method::PUT, "/api/v1/documents?restore=true", put).await?;
         Ok(true)
     }
 
