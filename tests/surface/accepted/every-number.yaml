@@ -10,7 +10,7 @@ kind: retention
 rules:
 - repositories: "ci/*"
   keep_newest: 1
-  keep_for: 1s
+  keep_for: 86400s
   history: 1day
 quotas:
 - {repositories: "ci/**", limit: 50GiB}
