@@ -247,7 +247,7 @@ fn options(config: &Config, node_id: NodeId, [cluster_id, former_cluster]: [Opti
         min_copies: config.min_copies,
         // Pods of a StatefulSet with the same name share a volume, whose lock only one of them gets.
         replace_lost_nodes: config.kubernetes_release.is_some(),
-        upgrades_by_itself: config.upgrade == Upgrade::Auto,
+        upgrade_after: (config.upgrade == Upgrade::Auto).then_some(Options::UPGRADE_AFTER),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: Levels::SUPPORTED,
     }
@@ -258,7 +258,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     let Node { consensus, config, readiness, secret, .. } = node.get_ref();
     consensus.recognised().await;
     founding::join_or_found(consensus, config, readiness, node.installation.as_ref()).await;
-    founding::name_cluster(consensus).await;
+    consensus.name_cluster().await;
     let (registry, dir) = (consensus.registry().clone(), config.data_dir.clone());
     let kept = tokio::task::spawn_blocking(move || match registry.cluster_id()? {
         Some(cluster_id) => node_id::keep_cluster(&dir, cluster_id),

@@ -3,6 +3,7 @@
 mod contradiction;
 mod errors;
 mod forwarding;
+mod founding;
 mod handover;
 mod liveness;
 mod membership;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use flotilla_storage::{MetadataStore, StorageError};
+use flotilla_storage::StorageError;
 use futures::future::{BoxFuture, join};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
@@ -36,13 +37,15 @@ pub use self::replacement::replaced_by;
 pub use crate::network::BlobCounts;
 pub use crate::state_store::AppliedBlob;
 pub use errors::{ProposeError, ReadError, StartError, Stopped};
+pub use founding::Search;
 pub use options::Options;
 pub use serve::ServeError;
 
 use self::forwarding::Forwarding;
-use self::liveness::{Liveness, now_ms};
+use self::liveness::Liveness;
 use self::read_gate::ReadGate;
 use self::receiving::Receiving;
+use crate::machine::{StateRows, now_ms, spawn_blocking, this_process};
 use crate::member::{Member, NodeId, NodeRecord};
 use crate::network::{CallError, Confirmed, Dialer, Identity, Network, Pong, RaftClient};
 use crate::promises::Promises;
@@ -108,7 +111,7 @@ struct ConsensusInner {
     options: Options,
     raft: Raft<TypeConfig, StateStore>,
     registry: Registry,
-    metadata: MetadataStore,
+    metadata: StateRows,
     log: RaftLog,
     watches: Watches,
     liveness: Liveness,
@@ -145,7 +148,7 @@ impl Consensus {
 
     async fn open(options: Options, dialer: &Dialer) -> Result<Self, StartError> {
         let (dir, levels) = (options.data_dir.clone(), options.levels);
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = spawn_blocking(move || {
             let mut log = RaftLog::open(&dir)?;
             let state = StateStore::open(&dir, levels)?;
             log.incompatible = state.2.incompatible.clone();
@@ -453,7 +456,7 @@ impl Consensus {
     }
 
     /// The last checksums of the state, each with the index up to which the log was applied.
-    pub(crate) fn checksums(&self) -> Vec<(u64, u64)> {
+    pub fn checksums(&self) -> Vec<(u64, u64)> {
         self.inner.watches.checksums.lock().iter().copied().collect()
     }
 
@@ -490,7 +493,7 @@ impl Consensus {
         &self.inner.client
     }
 
-    pub(crate) fn metadata(&self) -> &MetadataStore {
+    pub(crate) fn metadata(&self) -> &StateRows {
         &self.inner.metadata
     }
 
@@ -506,7 +509,7 @@ impl Consensus {
             applied_index: progress.index,
             knows_caller: progress.members.iter().any(|member| member.id == caller),
             secret: self.inner.secret.load(Ordering::Relaxed),
-            process: recognition::this_process(),
+            process: this_process(),
             version: self.inner.options.version.clone(),
             blobs: *self.inner.blobs.lock(),
             time_ms: now_ms(),
@@ -545,7 +548,7 @@ impl Consensus {
         }
         // Dropping the state would flush it too, but the process may exit first. The log repeats whatever is missing.
         let registry = self.registry().clone();
-        let flushed = tokio::time::timeout(SYNC_LIMIT, tokio::task::spawn_blocking(move || registry.flush())).await;
+        let flushed = tokio::time::timeout(SYNC_LIMIT, spawn_blocking(move || registry.flush())).await;
         if let Ok(Ok(Err(problem))) = flushed {
             tracing::warn!(error = %problem, "could not flush the state while stopping");
         }

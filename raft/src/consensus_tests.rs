@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use flotilla_storage::StorageError;
+use flotilla_storage::{Log as _, StorageError};
 use uuid::Uuid;
 
 use crate::actor;
@@ -36,7 +36,7 @@ async fn start_with(dir: &Path, levels: Levels) -> Result<Consensus, StartError>
         replicas: 3,
         min_copies: 2,
         replace_lost_nodes: false,
-        upgrades_by_itself: true,
+        upgrade_after: Some(Options::UPGRADE_AFTER),
         version: "test".into(),
         levels,
     };

@@ -17,6 +17,7 @@ pub mod consensus;
 mod consensus_tests;
 pub mod json;
 mod level;
+pub mod machine;
 mod member;
 pub mod names;
 pub mod network;
@@ -42,8 +43,8 @@ pub use command::{
     Pulled, Refusal, TagChange,
 };
 pub use consensus::{
-    AppliedBlob, BlobCounts, Consensus, Options, ProposeError, RaftStatus, ReadError, Removal, RemoveError, ServeError,
-    StartError, Stopped, replaced_by,
+    AppliedBlob, BlobCounts, Consensus, Options, ProposeError, RaftStatus, ReadError, Removal, RemoveError, Search,
+    ServeError, StartError, Stopped, replaced_by,
 };
 pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};

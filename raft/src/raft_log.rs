@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_storage::planted::Bug;
-use flotilla_storage::{Done, LogMeta, LogStore, MetadataStore, StorageError};
+use flotilla_storage::{Done, Log, LogMeta, StorageError};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::level::Incompatibility;
+use crate::machine::{StateRows, open_log, spawn_blocking};
 use crate::state_store::Applied;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire::forms::{LogIdForm, VoteForm};
@@ -39,7 +40,7 @@ const BATCH_MAX: usize = 512;
 /// The log, the vote and the committed log id of this node.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
-    store: LogStore,
+    store: Arc<dyn Log>,
     recent: Arc<Mutex<Recent>>,
     /// Set if another release has written entries.
     pub(crate) incompatible: Incompatibility,
@@ -114,7 +115,7 @@ impl RaftLog {
     /// # Errors
     /// The data is damaged, or synced entries at the end of the log are missing.
     pub(crate) fn open(dir: &Path) -> Result<Self, StorageError> {
-        Ok(Self { store: LogStore::open(dir)?, recent: Arc::default(), incompatible: Incompatibility::default() })
+        Ok(Self { store: open_log(dir)?, recent: Arc::default(), incompatible: Incompatibility::default() })
     }
 
     /// The index of the last entry; zero for an empty log. Blocks.
@@ -130,7 +131,7 @@ impl RaftLog {
     ///
     /// # Errors
     /// `Corrupt`.
-    pub(crate) fn check_continues(&self, state: &MetadataStore) -> Result<(), StorageError> {
+    pub(crate) fn check_continues(&self, state: &StateRows) -> Result<(), StorageError> {
         let purged = stored_meta::<LogIdForm>(&self.store, LogMeta::Purged, Kind::LogId)?.map_or(0, |id| id.index);
         let applied = Applied::load(|key| state.get(key))?.log_id.map_or(0, |id| id.index);
         match purged > applied {
@@ -208,7 +209,7 @@ impl RaftLog {
 
     /// Passes work to the writer thread. If its queue is full, this happens on another thread, because blocking would
     /// stop the worker on which openraft's core runs.
-    async fn queue(&self, work: impl FnOnce(&LogStore) + Send + 'static) -> Result<(), io::Error> {
+    async fn queue(&self, work: impl FnOnce(&Arc<dyn Log>) + Send + 'static) -> Result<(), io::Error> {
         if !self.store.is_full() {
             work(&self.store);
             return Ok(());
@@ -241,7 +242,7 @@ impl RaftLog {
 }
 
 fn stored_meta<T: serde::de::DeserializeOwned>(
-    store: &LogStore,
+    store: &Arc<dyn Log>,
     meta: LogMeta,
     kind: Kind,
 ) -> Result<Option<T>, StorageError> {
@@ -251,7 +252,7 @@ fn stored_meta<T: serde::de::DeserializeOwned>(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, io::Error> {
-    match tokio::task::spawn_blocking(work).await {
+    match spawn_blocking(work).await {
         Ok(result) => result.map_err(io::Error::from),
         Err(problem) => Err(io::Error::other(problem)),
     }

@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use flotilla_storage::{MetadataStore, StorageError};
+use flotilla_storage::StorageError;
 use futures::future::join_all;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::{EntryPayload, Membership};
+use tokio::time::Instant;
 
+use crate::machine::{StateRows, open_state, spawn_blocking};
 use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, Dialer, Identity, Pong, RaftClient};
 use crate::raft_log::RaftLog;
@@ -24,10 +26,10 @@ use crate::wire::forms::{LogIdForm, VoteForm};
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(250);
 
-async fn open(dir: &Path) -> Result<(RaftLog, MetadataStore), io::Error> {
+async fn open(dir: &Path) -> Result<(RaftLog, StateRows), io::Error> {
     let folder = dir.to_owned();
-    let opened = tokio::task::spawn_blocking(move || {
-        let (log, metadata) = (RaftLog::open(&folder)?, MetadataStore::open(&folder)?);
+    let opened = spawn_blocking(move || {
+        let (log, metadata) = (RaftLog::open(&folder)?, open_state(&folder)?);
         log.check_continues(&metadata)?;
         Ok::<_, StorageError>((log, metadata))
     });
@@ -129,7 +131,7 @@ pub async fn secede(dir: &Path, id: NodeId, record: NodeRecord) -> Result<Regist
     log.blocking_append([Entry { log_id, payload: EntryPayload::Membership(members) }])
         .await
         .map_err(io::Error::other)?;
-    let forgotten = tokio::task::spawn_blocking(move || {
+    let forgotten = spawn_blocking(move || {
         metadata.write(&vec![
             (keys::cluster_id(), None),
             (keys::checksum(), None),

@@ -12,9 +12,10 @@ mod verify;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use flotilla_storage::{Digest, Keyspace, MetadataStore, StorageError};
+use flotilla_storage::{Digest, Keyspace, StorageError};
 use uuid::Uuid;
 
+use crate::machine::StateRows;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{BlobRecord, LinkRecord, ManifestRecord, Referrer, TagRecord};
 use crate::state_machine::{keys, long_rows};
@@ -46,11 +47,11 @@ const WALK_PAGE: usize = 1000;
 /// read on a blocking thread.
 #[derive(Clone)]
 pub struct Registry {
-    store: MetadataStore,
+    store: StateRows,
 }
 
 impl Registry {
-    pub(crate) fn new(store: MetadataStore) -> Self {
+    pub(crate) fn new(store: StateRows) -> Self {
         Self { store }
     }
 

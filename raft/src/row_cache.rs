@@ -6,10 +6,11 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use flotilla_storage::{Keyspace, MetadataStore, PresentRows, Rows, StorageError};
+use flotilla_storage::{Keyspace, PresentRows, Rows, StorageError};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
+use crate::machine::StateRows;
 use crate::state_machine::Reader;
 
 /// The largest total size of keys and values, in bytes.
@@ -51,14 +52,14 @@ impl RowCache {
 /// A reader of the stored rows that uses the cache. Apply uses a new one for each batch of entries, and reads nothing from it
 /// after it has written the batch.
 pub(crate) struct Cached<'a> {
-    store: &'a MetadataStore,
+    store: &'a StateRows,
     cache: &'a RowCache,
     /// Rows that do not exist. A new row is looked up when a command checks it, and once more for the checksum.
     missing: RefCell<BTreeSet<Vec<u8>>>,
 }
 
 impl<'a> Cached<'a> {
-    pub(crate) fn new(store: &'a MetadataStore, cache: &'a RowCache) -> Self {
+    pub(crate) fn new(store: &'a StateRows, cache: &'a RowCache) -> Self {
         Self { store, cache, missing: RefCell::default() }
     }
 }
@@ -92,12 +93,12 @@ impl Reader for Cached<'_> {
     }
 }
 
-impl Reader for MetadataStore {
+impl Reader for StateRows {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        Self::get(self, key)
+        (**self).get(key)
     }
 
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
-        Self::scan(self, prefix, after, limit)
+        (**self).scan(prefix, after, limit)
     }
 }

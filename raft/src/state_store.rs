@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flotilla_storage::{Digest, Install, MetadataStore, StorageError};
+use flotilla_storage::{Digest, Install, StorageError};
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::level::{self, Incompatibility, Levels};
+use crate::machine::{StateRows, open_state, spawn_blocking, spawn_worker};
 use crate::member::{Member, NodeId, NodeRecord};
 use crate::promises::Promises;
 use crate::rules::Rules;
@@ -112,7 +113,7 @@ pub(crate) struct Counters {
 
 /// The state machine of this node.
 pub(crate) struct StateStore {
-    store: MetadataStore,
+    store: StateRows,
     levels: Levels,
     incompatible: Incompatibility,
     applied: Applied,
@@ -139,8 +140,8 @@ impl StateStore {
     ///
     /// # Errors
     /// The data is damaged, or `Incompatible`.
-    pub(crate) fn open(dir: &Path, levels: Levels) -> Result<(Self, MetadataStore, Watches), StorageError> {
-        let store = MetadataStore::open(dir)?;
+    pub(crate) fn open(dir: &Path, levels: Levels) -> Result<(Self, StateRows, Watches), StorageError> {
+        let store = open_state(dir)?;
         levels.check(stored_level(|key| store.get(key))?)?;
         let applied = Applied::load(|key| store.get(key))?;
         Checksum::verify(&store)?;
@@ -152,7 +153,7 @@ impl StateStore {
         let checksums = Checksums::default();
         let derived = Derived::of(&store, &checksums)?;
         let (rules, rules_seen) = watch::channel(derived.rules.clone());
-        let worker = Worker {
+        let mut worker = Worker {
             store: store.clone(),
             levels,
             progress: progress.clone(),
@@ -163,9 +164,7 @@ impl StateStore {
             checksums: checksums.clone(),
             derived,
         };
-        std::thread::Builder::new()
-            .name("apply".into())
-            .spawn(move || worker.run(queue))
+        spawn_worker("apply", queue, move |job| worker.run(job))
             .map_err(|problem| StorageError::Corrupt { what: format!("no thread for apply: {problem}") })?;
         let (counters, incompatible) = (Arc::new(Counters::default()), Incompatibility::default());
         let watches = Watches {
@@ -228,7 +227,7 @@ fn stored_level(get: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError>) ->
     get(&keys::level())?.map_or(Ok(level::FIRST), |row| wire::decode(Kind::Row, &row))
 }
 
-fn progress_of(applied: &Applied, store: &MetadataStore) -> Result<Progress, StorageError> {
+fn progress_of(applied: &Applied, store: &StateRows) -> Result<Progress, StorageError> {
     Ok(progress_at(applied, &Layout::load(store)?, stored_level(|key| store.get(key))?))
 }
 
@@ -255,7 +254,7 @@ fn progress_at(applied: &Applied, layout: &Layout, level: u32) -> Progress {
 }
 
 /// Copies all rows of a state into a new generation of another store.
-fn copied(from: &MetadataStore, to: &MetadataStore) -> Result<Install, StorageError> {
+fn copied(from: &StateRows, to: &StateRows) -> Result<Box<dyn Install>, StorageError> {
     let (mut rows, mut install) = (from.stream()?, to.begin_install()?);
     while let Some(chunk) = rows.next_chunk(COPY_BYTES)? {
         install.put(&chunk)?;
@@ -290,7 +289,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Copy) -> Result<(), io::Error> {
         let store = self.store.clone();
         let levels = self.levels;
-        let installed = tokio::task::spawn_blocking(move || {
+        let installed = spawn_blocking(move || {
             let install = match snapshot {
                 Copy::Received(received) => received.into_install()?,
                 Copy::State(from) => copied(&from, &store)?,
@@ -316,7 +315,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         self.counters.installed.fetch_add(1, Ordering::Relaxed);
         self.promises.replaced(progress.index);
         let store = self.store.clone();
-        let rules = tokio::task::spawn_blocking(move || load_rules(&store));
+        let rules = spawn_blocking(move || load_rules(&store));
         self.rules.send_replace(Arc::new(rules.await.map_err(io::Error::other)??));
         self.progress.send_replace(progress);
         let _ = self.blobs.send(AppliedBlob::Everything);
@@ -330,7 +329,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             let exists = store.get(&keys::snapshot_marker())?.is_some();
             exists.then(|| store.flush()).transpose()
         };
-        let flushed = tokio::task::spawn_blocking(flushed).await.map_err(io::Error::other)??;
+        let flushed = spawn_blocking(flushed).await.map_err(io::Error::other)??;
         Ok(flushed.map(|()| Snapshot { meta: self.applied.meta(), snapshot: Copy::State(self.store.clone()) }))
     }
 }

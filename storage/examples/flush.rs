@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use flotilla_storage::{LogStore, self_test};
+use flotilla_storage::{Log as _, LogStore, self_test};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().collect();

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use flotilla_storage::{MetadataStore, Rows, sync};
+use flotilla_storage::{Metadata as _, MetadataStore, Rows, sync};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().collect();

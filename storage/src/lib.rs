@@ -4,9 +4,9 @@
 //! It never reports data as durable before the disk has confirmed it, and never treats a read error as missing data.
 //! Everything here blocks, so callers use their own threads. Only this crate uses sled.
 //!
-//! An append to the log: `LogStore::append` → queue → writer thread → one sled batch → one `fdatasync` → `done`.
-//! A row: `MetadataStore::write` → memtable → one atomic sled batch for many writes → durable with the next
-//! `MetadataStore::flush`.
+//! An append to the log: `Log::append` → queue → writer thread → one sled batch → one `fdatasync` → `done`.
+//! A row: `Metadata::write` → memtable → one atomic sled batch for many writes → durable with the next
+//! `Metadata::flush`.
 //! A blob: `BlobStore::stage` → `Staging::write` → `Staging::seal` (verify, fsync, rename, fsync the directory).
 
 #![deny(unsafe_code)]
@@ -33,6 +33,8 @@ pub use digest::{Algorithm, Digest, Hasher, ParseDigestError};
 pub use durable_file::{Lock, create_dir_durably, lock_folder, sync_folder, write_atomically};
 pub use error::StorageError;
 pub use keyspace::Keyspace;
-pub use log_store::{Done, LogMeta, LogStore};
-pub use metadata_store::{Install, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataStore, PresentRows, RowStream, Rows};
+pub use log_store::{Done, Log, LogMeta, LogStore};
+pub use metadata_store::{
+    Install, MAX_KEY_BYTES, MAX_VALUE_BYTES, Metadata, MetadataStore, PresentRows, RowStream, Rows,
+};
 pub use self_test::self_test;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use flotilla_storage::LogStore;
+use flotilla_storage::{Log as _, LogStore};
 
 const ENTRIES: usize = 50;
 

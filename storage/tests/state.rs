@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use flotilla_storage::MetadataStore;
+use flotilla_storage::{Metadata as _, MetadataStore};
 
 /// `cargo test` builds the examples in `examples/`, next to the tests' `deps/`.
 fn example() -> PathBuf {

@@ -10,7 +10,7 @@ use chaos_tests::client::Way;
 use chaos_tests::cluster::{Cluster, Node, Options};
 use chaos_tests::image::{random_bytes, sha256};
 use chaos_tests::wait::{until, until_ok};
-use flotilla_storage::{Keyspace, MetadataStore};
+use flotilla_storage::{Keyspace, Metadata as _, MetadataStore};
 
 use crate::fixture::{SOON, flotilla, on_cluster_with, on_own_cluster};
 

@@ -9,7 +9,7 @@ use chaos_tests::client::Way;
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::Image;
 use chaos_tests::wait::until_ok;
-use flotilla_storage::{Keyspace, MetadataStore};
+use flotilla_storage::{Keyspace, Metadata as _, MetadataStore};
 
 use crate::fixture::{RUNTIME, SOON, each, flotilla, on_own_cluster, push_small};
 

@@ -319,7 +319,7 @@ async fn store_unchecked(cluster: &Cluster, documents: &[(&str, &str)]) -> Resul
         replicas: 1,
         min_copies: 1,
         replace_lost_nodes: false,
-        upgrades_by_itself: false,
+        upgrade_after: None,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: Levels::SUPPORTED,
     };

@@ -9,12 +9,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::recognition;
+use crate::machine::now_ms;
 use crate::member::{Member, NodeId};
 use crate::network::{Call, CallError, Confirmed, Pong, RaftClient};
 use crate::state_store::Progress;
@@ -77,11 +79,6 @@ impl Contact {
     fn clock_off_ms(&self) -> Option<u64> {
         Some(self.clock_ms()?.abs_diff(now_ms()))
     }
-}
-
-/// This machine's clock, in milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 impl Liveness {

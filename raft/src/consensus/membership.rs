@@ -1,17 +1,16 @@
-//! The members of the cluster: founding and joining.
+//! The leader's side of joining, and changes of the membership.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use flotilla_storage::format::RELEASE;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
-use uuid::Uuid;
 
-use super::liveness::{CLOCK_MAX_MS, now_ms};
-use crate::command::Command;
-use crate::consensus::{Consensus, ProposeError};
+use super::liveness::CLOCK_MAX_MS;
+use crate::consensus::Consensus;
 use crate::level::unsupported;
+use crate::machine::now_ms;
 use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, CallError, Identity, JoinReply, JoinRequest};
 
@@ -22,57 +21,10 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(100);
 /// How long a node that wants to join may take to answer at its own address.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
 
-/// How long a new cluster waits for all its nodes to say which levels they support.
-const LEVEL_RAISED_WITHIN: Duration = Duration::from_secs(10);
-
-/// The pause between two of these checks.
-const LEVEL_LOOKED_AT_EACH: Duration = Duration::from_millis(50);
-
 impl Consensus {
-    /// Creates a cluster of these nodes. All must be empty, and this node must be one of them. The first log entry
-    /// names the nodes, the second gives the cluster its id.
-    ///
-    /// # Errors
-    /// The reason as a text, for example that this node is not empty.
-    pub async fn found(&self, nodes: BTreeMap<NodeId, NodeRecord>) -> Result<(), String> {
-        self.raft().initialize(nodes).await.map_err(|problem| problem.to_string())
-    }
-
-    /// Gives the cluster this id, unless it has one. Before that, raises the level of its state, so that a new cluster
-    /// does not begin with an old one.
-    ///
-    /// # Errors
-    /// See [`ProposeError`].
-    pub async fn name_cluster(&self, cluster_id: Uuid) -> Result<(), ProposeError> {
-        let began = Instant::now();
-        while self.level() < self.options().levels.highest && began.elapsed() < LEVEL_RAISED_WITHIN {
-            // There is no quorum until the other nodes have answered the first pings.
-            let _ = self.upgrade().await;
-            tokio::time::sleep(LEVEL_LOOKED_AT_EACH).await;
-        }
-        self.propose(Uuid::new_v4(), Command::Found { cluster_id }).await.map(|_| ())
-    }
-
     /// Asks a node for its identity.
-    ///
-    /// # Errors
-    /// See [`CallError`].
-    pub async fn identity_of(&self, address: &str, limit: Duration) -> Result<Identity, CallError> {
+    pub(super) async fn identity_of(&self, address: &str, limit: Duration) -> Result<Identity, CallError> {
         self.client().call(address, None, Call::Identity, &(), limit).await
-    }
-
-    /// Asks a node of a cluster to add this one.
-    ///
-    /// # Errors
-    /// See [`CallError`].
-    pub async fn ask_to_join(&self, address: &str, cluster_id: Uuid, limit: Duration) -> Result<JoinReply, CallError> {
-        let request = JoinRequest {
-            id: self.node_id(),
-            record: self.record().clone(),
-            cluster_id,
-            levels: self.options().levels,
-        };
-        self.client().call(address, None, Call::Join, &request, limit).await
     }
 
     /// Adds a node as a learner, if this node is the leader.

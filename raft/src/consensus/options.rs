@@ -47,13 +47,17 @@ pub struct Options {
     pub replace_lost_nodes: bool,
     /// The version of the program, which other nodes are told.
     pub version: String,
-    /// Whether an upgrade completes by itself once all nodes have run the new release for a day.
-    pub upgrades_by_itself: bool,
+    /// An upgrade completes by itself once all nodes have run the new release for this long. `None`: only an operator
+    /// completes it.
+    pub upgrade_after: Option<Duration>,
     /// The supported levels of the state: [`Levels::SUPPORTED`], except in tests.
     pub levels: Levels,
 }
 
 impl Options {
+    /// The value of `upgrade_after` outside tests. Until then, each node can return to the release before.
+    pub const UPGRADE_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+
     /// The same for openraft.
     pub(super) fn raft_config(&self) -> Config {
         Config {

@@ -1,12 +1,12 @@
 //! The follower's side of a copy of the state. The leader's side is `network/snapshot_copy.rs`.
 
-use std::time::Instant;
-
-use flotilla_storage::{Install, MetadataStore, Rows, StorageError};
+use flotilla_storage::{Install, Rows, StorageError};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::Consensus;
 use super::serve::{ServeError, stopped};
+use crate::machine::{StateRows, spawn_blocking};
 use crate::network::{COPY_SILENCE_MAX, CopyReply};
 use crate::state_store::Applied;
 use crate::state_store::snapshot::{Copy, Received, Snapshot};
@@ -28,7 +28,7 @@ struct Incoming {
 }
 
 enum Taken {
-    Some(Install),
+    Some(Box<dyn Install>),
     /// A step is running or has failed.
     Nothing,
     /// Everything is installed. This is the answer to the last call, which may be repeated.
@@ -46,7 +46,7 @@ impl Receiving {
     /// Drops the copy on another thread, because that deletes its files.
     fn forget(&mut self) {
         if let Some(incoming) = self.0.take() {
-            tokio::task::spawn_blocking(move || drop(incoming));
+            spawn_blocking(move || drop(incoming));
         }
     }
 
@@ -69,9 +69,8 @@ impl Consensus {
             return Ok(CopyReply::Other);
         }
         receiving.forget();
-        let store: MetadataStore = self.metadata().clone();
-        let install =
-            tokio::task::spawn_blocking(move || store.begin_install()).await.map_err(stopped)?.map_err(stopped)?;
+        let store: StateRows = self.metadata().clone();
+        let install = spawn_blocking(move || store.begin_install()).await.map_err(stopped)?.map_err(stopped)?;
         let rows = Taken::Some(install);
         receiving.0 = Some(Incoming { copy, vote, next: 0, touched: Instant::now(), rows });
         Ok(CopyReply::Taken)
@@ -93,7 +92,7 @@ impl Consensus {
             install.put(&rows)?;
             Ok::<_, StorageError>(install)
         };
-        let install = tokio::task::spawn_blocking(put).await.map_err(stopped)?.map_err(stopped)?;
+        let install = spawn_blocking(put).await.map_err(stopped)?.map_err(stopped)?;
         (incoming.rows, incoming.next) = (Taken::Some(install), number + 1);
         Ok(CopyReply::Taken)
     }
@@ -111,7 +110,7 @@ impl Consensus {
         };
         let vote = incoming.vote;
         let applied = move || Ok::<_, StorageError>((Applied::load(|key| install.get(key))?, install));
-        let (applied, install) = tokio::task::spawn_blocking(applied).await.map_err(stopped)?.map_err(stopped)?;
+        let (applied, install) = spawn_blocking(applied).await.map_err(stopped)?.map_err(stopped)?;
         let received = Received::new(install);
         // The sender has lost its leadership during the copy and continued as a follower. openraft stops if a snapshot
         // is newer than the vote of its sender.

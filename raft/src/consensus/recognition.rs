@@ -5,13 +5,13 @@
 //! cut no node answers. If the node was removed while it was down, it learns this from the members' answers to its
 //! pings ([`super::liveness`]).
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
 use uuid::Uuid;
 
 use crate::consensus::{Consensus, Options};
+use crate::machine::this_process;
 use crate::member::{NodeId, NodeRecord};
 use crate::network::{Call, Identity, Pong, RaftClient};
 
@@ -20,12 +20,6 @@ const LIMIT: Duration = Duration::from_millis(500);
 
 /// The interval at which peers are asked again while there is doubt.
 const ASKED_EVERY: Duration = Duration::from_secs(1);
-
-/// Distinguishes this process from another with the same node id.
-pub(crate) fn this_process() -> Uuid {
-    static PROCESS: LazyLock<Uuid> = LazyLock::new(Uuid::new_v4);
-    *PROCESS
-}
 
 /// What the answers of the configured peers mean for this node.
 #[derive(Debug, PartialEq, Eq)]

@@ -2,7 +2,9 @@
 //! the options allow it, it replaces the old id automatically.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::LAG_MAX;
 use super::removal::Removal;

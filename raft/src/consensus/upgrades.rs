@@ -10,10 +10,6 @@ use crate::command::Command;
 use crate::level::unsupported;
 use crate::member::Member;
 
-/// How long every member must have run a release that supports a higher level before the leader raises it. Until then,
-/// each node can return to the release before.
-const STABLE_FOR: Duration = Duration::from_secs(24 * 60 * 60);
-
 /// A member that has been away for longer than this does not hold up an upgrade.
 const AWAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -64,10 +60,10 @@ impl Consensus {
 
     /// What the upgrade to a new release waits for, while older releases can still be used; `None` if there is no upgrade.
     pub fn upgrade_waits_for(&self) -> Option<String> {
-        let is_automatic = self.options().upgrades_by_itself;
-        match self.next_level(if is_automatic { STABLE_FOR } else { Duration::ZERO })? {
+        let after = self.options().upgrade_after;
+        match self.next_level(after.unwrap_or_default())? {
             Err(reason) => Some(reason),
-            Ok(_) if is_automatic => Some("it completes in a moment".into()),
+            Ok(_) if after.is_some() => Some("it completes in a moment".into()),
             Ok(_) => Some("run `flotilla cluster upgrade` to complete it".into()),
         }
     }
@@ -96,7 +92,7 @@ impl Consensus {
 
     /// Completes an upgrade if all members have run the new release for long enough.
     pub(crate) async fn upgrade_if_stable(&self) {
-        if !self.options().upgrades_by_itself || !matches!(self.next_level(STABLE_FOR), Some(Ok(_))) {
+        if !matches!(self.options().upgrade_after.and_then(|after| self.next_level(after)), Some(Ok(_))) {
             return;
         }
         if let Err(reason) = self.upgrade().await {
@@ -130,7 +126,7 @@ mod tests {
                 lasts: *lasts,
                 silent_for: *silent_for,
             };
-            next(1, &members.iter().enumerate().map(support).collect::<Vec<_>>(), STABLE_FOR)
+            next(1, &members.iter().enumerate().map(support).collect::<Vec<_>>(), crate::Options::UPGRADE_AFTER)
         };
         let waits = |reason: &str| Some(Err(reason.to_owned()));
         let (day, now) = (24 * HOUR, Duration::ZERO);

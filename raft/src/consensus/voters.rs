@@ -3,10 +3,11 @@
 //! and a node never loses its vote just for being away.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
 
 use super::LAG_MAX;
 use super::replacement::Lost;

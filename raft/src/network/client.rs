@@ -2,12 +2,15 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::{Call, OTHER_PROTOCOL, PREFIX, PROTOCOL, PROTOCOL_HEADER, TO_HEADER};
 use crate::member::NodeId;
@@ -41,18 +44,36 @@ pub enum CallError {
     Unreadable(String),
 }
 
+/// Carries calls instead of HTTP, in the simulation. The other end is [`crate::Consensus::serve`].
+pub trait Carrier: Send + Sync {
+    /// Sends an encoded request and returns the encoded answer. If `to` is known, only that node may answer.
+    fn carry(
+        &self,
+        address: &str,
+        to: Option<NodeId>,
+        call: Call,
+        body: Vec<u8>,
+    ) -> BoxFuture<'_, Result<Vec<u8>, CallError>>;
+}
+
 /// Creates HTTP clients for calls to other nodes. `builder` configures how both sides authenticate.
 #[derive(Clone)]
 pub struct Dialer {
     builder: Arc<dyn Fn() -> reqwest::ClientBuilder + Send + Sync>,
     /// The last refusal by a node with another peer protocol, and its time.
     incompatible: Arc<Mutex<Option<(String, Instant)>>>,
+    carrier: Option<Arc<dyn Carrier>>,
 }
 
 impl Dialer {
     /// `builder` returns the basis for each client.
     pub fn new(builder: impl Fn() -> reqwest::ClientBuilder + Send + Sync + 'static) -> Self {
-        Self { builder: Arc::new(builder), incompatible: Arc::default() }
+        Self { builder: Arc::new(builder), incompatible: Arc::default(), carrier: None }
+    }
+
+    /// A dialer whose [`RaftClient`]s use this carrier.
+    pub fn carried_by(carrier: Arc<dyn Carrier>) -> Self {
+        Self { carrier: Some(carrier), ..Self::new(reqwest::Client::builder) }
     }
 
     /// Why another node refuses this one, if it uses another peer protocol.
@@ -85,8 +106,14 @@ pub fn peer_url(address: &str, path: impl fmt::Display) -> String {
 /// Calls other nodes. Cheap to clone. Keeps connections open.
 #[derive(Clone)]
 pub struct RaftClient {
-    client: reqwest::Client,
+    route: Route,
     dialer: Dialer,
+}
+
+#[derive(Clone)]
+enum Route {
+    Http(reqwest::Client),
+    Carried(Arc<dyn Carrier>),
 }
 
 impl RaftClient {
@@ -95,9 +122,12 @@ impl RaftClient {
     /// # Errors
     /// The HTTP client cannot be set up.
     pub fn new(dialer: &Dialer) -> Result<Self, reqwest::Error> {
+        if let Some(carrier) = dialer.carrier.clone() {
+            return Ok(Self { route: Route::Carried(carrier), dialer: dialer.clone() });
+        }
         let builder = dialer.builder().connect_timeout(CONNECT_TIMEOUT).pool_idle_timeout(Duration::from_secs(30));
         let client = builder.tcp_nodelay(true).tcp_keepalive(Duration::from_secs(15)).build()?;
-        Ok(Self { client, dialer: dialer.clone() })
+        Ok(Self { route: Route::Http(client), dialer: dialer.clone() })
     }
 
     /// See [`Dialer::incompatible`].
@@ -119,8 +149,25 @@ impl RaftClient {
     ) -> Result<A, CallError> {
         let body =
             wire::encode(Kind::Request, request).map_err(|problem| CallError::Unreadable(problem.to_string()))?;
-        let url = peer_url(address, format_args!("{PREFIX}/{}", call.name()));
-        let mut post = self.client.post(url).timeout(limit).body(body);
+        let bytes = match &self.route {
+            Route::Http(client) => {
+                let url = peer_url(address, format_args!("{PREFIX}/{}", call.name()));
+                self.send(client.post(url).timeout(limit).body(body), address, to).await?
+            }
+            Route::Carried(carrier) => {
+                let answer = tokio::time::timeout(limit, carrier.carry(address, to, call, body)).await;
+                answer.map_err(|_| CallError::NoAnswer("timed out".into()))??.into()
+            }
+        };
+        wire::decode(Kind::Response, &bytes).map_err(|problem| CallError::Unreadable(problem.to_string()))
+    }
+
+    async fn send(
+        &self,
+        mut post: reqwest::RequestBuilder,
+        address: &str,
+        to: Option<NodeId>,
+    ) -> Result<Bytes, CallError> {
         if let Some(to) = to {
             post = post.header(TO_HEADER, format!("{to:012x}"));
         }
@@ -134,7 +181,7 @@ impl RaftClient {
             }
             return Err(CallError::Refused { status, reason });
         }
-        wire::decode(Kind::Response, &bytes).map_err(|problem| CallError::Unreadable(problem.to_string()))
+        Ok(bytes)
     }
 }
 

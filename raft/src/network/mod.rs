@@ -10,7 +10,7 @@ use flotilla_storage::format::RELEASE;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use client::{CallError, Dialer, RaftClient, peer_url};
+pub use client::{CallError, Carrier, Dialer, RaftClient, peer_url};
 pub(crate) use confirmed::Confirmed;
 pub(crate) use snapshot_copy::{COPY_SILENCE_MAX, CopyReply};
 pub(crate) use transport::Network;
@@ -248,7 +248,7 @@ pub(crate) struct JoinRequest {
 
 /// The answer to a request to join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JoinReply {
+pub(crate) enum JoinReply {
     /// The node is now a member. Lists all members.
     Member(Vec<Member>),
     /// The node to ask instead: the leader, or `None` if there is none.

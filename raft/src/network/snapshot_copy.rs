@@ -6,15 +6,16 @@
 //! asked for (docs/adr/0011). One of the rows contains this log id.
 
 use std::fmt::Display;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use flotilla_storage::MetadataStore;
 use flotilla_storage::planted::Bug;
 use openraft::raft::SnapshotResponse;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{Call, CallError, Pong, RaftClient};
+use crate::machine::{StateRows, spawn_blocking};
 use crate::member::{NodeId, NodeRecord};
 use crate::types::{TypeConfig, Vote};
 use crate::wire::forms::VoteForm;
@@ -57,11 +58,7 @@ pub(crate) struct Sender<'a> {
 
 impl Sender<'_> {
     /// Sends all rows and waits until the node has installed them.
-    pub(crate) async fn send(
-        &self,
-        vote: Vote,
-        state: &MetadataStore,
-    ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
+    pub(crate) async fn send(&self, vote: Vote, state: &StateRows) -> Result<SnapshotResponse<TypeConfig>, CallError> {
         let copy = Uuid::new_v4();
         let (address, to, begin) = (&self.record.peer_address, Some(self.to), (copy, VoteForm::from(vote)));
         let begun = self.client.call(address, to, Call::CopyBegin, &begin, CALL_LIMIT).await;
@@ -74,7 +71,7 @@ impl Sender<'_> {
         let unreadable = |problem: &dyn Display| CallError::NoAnswer(format!("the state cannot be read: {problem}"));
         let mut rows = state.stream().map_err(|problem| unreadable(&problem))?;
         for number in 0_u64.. {
-            let read = tokio::task::spawn_blocking(move || (rows.next_chunk(CHUNK_BYTES), rows));
+            let read = spawn_blocking(move || (rows.next_chunk(CHUNK_BYTES), rows));
             let (chunk, same) = read.await.map_err(|problem| unreadable(&problem))?;
             rows = same;
             let Some(mut chunk) = chunk.map_err(|problem| unreadable(&problem))? else { break };

@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::vec::IntoIter;
 
-use flotilla_storage::{MetadataStore, StorageError};
+use flotilla_storage::StorageError;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::{broadcast, watch};
 
 use super::checksum::{Checksum, Checksums};
 use super::{Applied, AppliedBlob, AppliedRow, Job, Progress, Work, progress_at};
 use crate::command::{Answer, Body, Content, Outcome};
 use crate::level::Levels;
+use crate::machine::{StateRows, spawn_thread};
 use crate::promises::{File, Promises};
 use crate::row_cache::{Cached, RowCache};
 use crate::rules::Rules;
@@ -29,7 +30,7 @@ const FLUSH_EACH: u64 = 8 << 20;
 
 /// The apply thread.
 pub(super) struct Worker {
-    pub(super) store: MetadataStore,
+    pub(super) store: StateRows,
     pub(super) levels: Levels,
     pub(super) progress: watch::Sender<Progress>,
     pub(super) blobs: broadcast::Sender<AppliedBlob>,
@@ -50,7 +51,7 @@ pub(super) struct Derived {
 }
 
 impl Derived {
-    pub(super) fn of(store: &MetadataStore, checksums: &Checksums) -> Result<Self, StorageError> {
+    pub(super) fn of(store: &StateRows, checksums: &Checksums) -> Result<Self, StorageError> {
         let generation = store.generation();
         let (cache, rules) = (RowCache::default(), Arc::new(load_rules(store)?));
         let index = Applied::load(|key| store.get(key))?.log_id.map_or(0, |log_id| log_id.index);
@@ -63,17 +64,15 @@ impl Derived {
 }
 
 impl Worker {
-    pub(super) fn run(mut self, mut queue: mpsc::Receiver<Job>) {
-        while let Some(job) = queue.blocking_recv() {
-            match job {
-                Job::Apply(work, applied, done) => {
-                    // The receiver is only dropped when the node stops.
-                    let _ = done.send(self.apply_all(work, applied));
-                    self.flush_beside();
-                }
-                Job::Mark(done) => {
-                    let _ = done.send(self.store.write(&vec![(keys::snapshot_marker(), Some(vec![1]))]));
-                }
+    pub(super) fn run(&mut self, job: Job) {
+        match job {
+            Job::Apply(work, applied, done) => {
+                // The receiver is only dropped when the node stops.
+                let _ = done.send(self.apply_all(work, applied));
+                self.flush_beside();
+            }
+            Job::Mark(done) => {
+                let _ = done.send(self.store.write(&vec![(keys::snapshot_marker(), Some(vec![1]))]));
             }
         }
     }
@@ -182,7 +181,7 @@ impl Worker {
             return;
         }
         let (store, flushing) = (self.store.clone(), self.flushing.clone());
-        let spawned = std::thread::Builder::new().name("flush".into()).spawn(move || {
+        let spawned = spawn_thread("flush", move || {
             if let Err(problem) = store.flush() {
                 tracing::error!(error = %problem, "could not sync the state");
             }

@@ -4,10 +4,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use flotilla_storage::{Keyspace, MetadataStore, StorageError};
+use flotilla_storage::{Keyspace, StorageError};
 use parking_lot::Mutex;
 
 use super::{Applied, stored_level};
+use crate::machine::StateRows;
 use crate::state_machine::{keys, long_rows};
 use crate::wire::{self, Kind};
 
@@ -37,7 +38,7 @@ impl Checksum {
     ///
     /// # Errors
     /// Damaged data.
-    pub(super) fn load(store: &MetadataStore, index: u64) -> Result<Self, StorageError> {
+    pub(super) fn load(store: &StateRows, index: u64) -> Result<Self, StorageError> {
         Self::stored(store, index)?.map_or_else(|| Self::of(store), Ok)
     }
 
@@ -48,7 +49,7 @@ impl Checksum {
     ///
     /// # Errors
     /// Damaged data.
-    pub(crate) fn verify(store: &MetadataStore) -> Result<(), StorageError> {
+    pub(crate) fn verify(store: &StateRows) -> Result<(), StorageError> {
         let found = Self::of(store)?;
         let expected = match Applied::load(|key| store.get(key))?.log_id {
             Some(last) => Self::stored(store, last.index)?,
@@ -64,7 +65,7 @@ impl Checksum {
     }
 
     /// The stored checksum; `None` if another release wrote the state, or `cluster recover` changed it.
-    fn stored(store: &MetadataStore, index: u64) -> Result<Option<Self>, StorageError> {
+    fn stored(store: &StateRows, index: u64) -> Result<Option<Self>, StorageError> {
         let Some(row) = store.get(&keys::checksum())? else { return Ok(None) };
         let (at, sum): (u64, u64) = wire::decode(Kind::Row, &row)?;
         if at == index | MARK {
@@ -80,7 +81,7 @@ impl Checksum {
     ///
     /// # Errors
     /// Damaged data.
-    pub(crate) fn of(store: &MetadataStore) -> Result<Self, StorageError> {
+    pub(crate) fn of(store: &StateRows) -> Result<Self, StorageError> {
         let (own, own_parts) =
             ([keys::applied(), keys::checksum(), keys::snapshot_marker()], long_rows::parts_of(&keys::applied()));
         let counts = |key: &Vec<u8>| !own.contains(key) && !key.starts_with(&own_parts);

@@ -5,11 +5,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use flotilla_storage::{Install, MetadataStore, StorageError};
+use flotilla_storage::{Install, StorageError};
 use openraft::RaftSnapshotBuilder;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Counters, Job};
+use crate::machine::{StateRows, spawn_blocking, spawn_thread};
 use crate::types::{SnapshotMeta, TypeConfig};
 
 /// A snapshot as openraft passes it on.
@@ -18,23 +19,23 @@ pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Copy>;
 /// The data of a snapshot.
 pub(crate) enum Copy {
     /// This node's state, at the snapshot's log id or a later one.
-    State(MetadataStore),
+    State(StateRows),
     /// Rows from the leader that are to be installed.
     Received(Received),
 }
 
 /// Rows from the leader that are not installed yet. If openraft drops them, it does so on its own task, so a separate
 /// thread deletes them, because that takes time.
-pub(crate) struct Received(Option<Install>);
+pub(crate) struct Received(Option<Box<dyn Install>>);
 
 impl Received {
-    pub(crate) fn new(install: Install) -> Self {
+    pub(crate) fn new(install: Box<dyn Install>) -> Self {
         Self(Some(install))
     }
 
     /// # Errors
     /// They have already been installed.
-    pub(crate) fn into_install(mut self) -> Result<Install, StorageError> {
+    pub(crate) fn into_install(mut self) -> Result<Box<dyn Install>, StorageError> {
         self.0.take().ok_or(StorageError::Closed)
     }
 }
@@ -43,14 +44,14 @@ impl Drop for Received {
     fn drop(&mut self) {
         if let Some(install) = self.0.take() {
             // If no thread can be started, it is dropped here.
-            let _ = std::thread::Builder::new().name("copy-given-up".into()).spawn(move || drop(install));
+            let _ = spawn_thread("copy-given-up", move || drop(install));
         }
     }
 }
 
 /// Makes the applied entries durable, so that the log can be purged.
 pub(crate) struct Builder {
-    pub(crate) store: MetadataStore,
+    pub(crate) store: StateRows,
     pub(crate) jobs: mpsc::Sender<Job>,
     pub(crate) meta: SnapshotMeta,
     pub(crate) counters: Arc<Counters>,
@@ -65,7 +66,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         waits.await.map_err(|_| StorageError::Closed)??;
         // After the flush, the disk has everything up to `meta`, and the marker. It may also have later entries.
         let store = self.store.clone();
-        tokio::task::spawn_blocking(move || store.flush()).await.map_err(io::Error::other)??;
+        spawn_blocking(move || store.flush()).await.map_err(io::Error::other)??;
         self.counters.built.fetch_add(1, Ordering::Relaxed);
         Ok(Snapshot { meta: self.meta.clone(), snapshot: Copy::State(self.store.clone()) })
     }

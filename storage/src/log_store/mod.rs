@@ -38,7 +38,7 @@ pub enum LogMeta {
     Vote,
     /// The position up to which the log is known to be committed.
     Committed,
-    /// The position up to which entries were purged. Only [`LogStore::purge_through`] writes it.
+    /// The position up to which entries were purged. Only [`Log::purge_through`] writes it.
     Purged,
 }
 
@@ -46,6 +46,70 @@ pub enum LogMeta {
 ///
 /// It must be short, because all other answers wait for it. It must not wait for another write to the same store.
 pub type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
+
+/// An open log: a [`LogStore`], or its stand-in in the simulation.
+pub trait Log: Send + Sync {
+    /// Queues entries that follow the last one, in ascending order of their index. `done` is called once they are durable
+    /// and can be read. An entry may have up to 64 MiB.
+    ///
+    /// Blocks while the store [is full](Self::is_full).
+    fn append(&self, entries: Vec<(u64, Bytes)>, done: Done);
+
+    /// Whether 4096 operations or 64 MiB are queued. Further operations block.
+    fn is_full(&self) -> bool;
+
+    /// Queues a meta row. It can be read immediately; `done` is called once it is durable.
+    fn put_meta(&self, key: LogMeta, value: Vec<u8>, done: Done);
+
+    /// Queues a meta row that is written with the next operation that needs a sync. It can be read immediately.
+    ///
+    /// A value of more than about 4,000 bytes closes the store, because there is no caller to report the error to.
+    fn put_meta_unsynced(&self, key: LogMeta, value: Vec<u8>);
+
+    /// Removes all entries from `index` on, beginning with the last. They can no longer be read from now on; `done` is
+    /// called once the removal is durable.
+    fn truncate_from(&self, index: u64, done: Done);
+
+    /// Removes all entries up to and including `index`. They can no longer be read from now on.
+    ///
+    /// `purged` is stored as [`LogMeta::Purged`], and `done` is called once that row is durable. The entries themselves
+    /// are removed afterwards, in steps between other writes, even across a restart. If `index` is that of the last
+    /// entry or higher, the log becomes empty.
+    fn purge_through(&self, index: u64, purged: Vec<u8>, done: Done);
+
+    /// The last value of a meta row, durable or not.
+    ///
+    /// # Errors
+    /// `Closed`.
+    fn get_meta(&self, key: LogMeta) -> Result<Option<Vec<u8>>, StorageError>;
+
+    /// Durable entries with `start <= index < end` in ascending order, up to `max_bytes` of payload, but at least one if
+    /// there is any.
+    ///
+    /// Entries before the first or after the last are simply missing from the result.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged or missing entry, `Closed`, `Sled`. Never treat an error as «no entries».
+    fn read(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<(u64, Bytes)>, StorageError>;
+
+    /// The index of the last entry, durable or not; `None` for an empty log.
+    ///
+    /// # Errors
+    /// `Closed`.
+    fn last_index(&self) -> Result<Option<u64>, StorageError>;
+
+    /// The approximate payload size of the entries on disk, in bytes. Purged entries only leave it step by step.
+    fn size_bytes(&self) -> u64;
+
+    /// The number of flushes since the log was opened.
+    fn sync_count(&self) -> u64;
+
+    /// How long the writer thread has been busy with its current write; zero if it is idle. Never blocks.
+    ///
+    /// # Errors
+    /// The first error of any read or write: the store is closed, and the node must stop.
+    fn busy_for(&self) -> Result<Duration, StorageError>;
+}
 
 /// The log of one node. Clones share it. When the last one is dropped, everything queued is written and the log is
 /// closed.
@@ -92,65 +156,6 @@ impl LogStore {
         Ok(LogStore { handle: Arc::new(handle) })
     }
 
-    /// Queues entries that follow the last one, in ascending order of their index. `done` is called once they are durable
-    /// and can be read. An entry may have up to 64 MiB.
-    ///
-    /// Blocks while the store [is full](LogStore::is_full).
-    pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
-        self.shared().enqueue(Operation::Append { entries, done });
-    }
-
-    /// Whether 4096 operations or 64 MiB are queued. Further operations block.
-    pub fn is_full(&self) -> bool {
-        self.shared().is_full()
-    }
-
-    /// Queues a meta row. It can be read immediately; `done` is called once it is durable.
-    pub fn put_meta(&self, key: LogMeta, value: Vec<u8>, done: Done) {
-        self.shared().enqueue(Operation::PutMeta { key, value, done });
-    }
-
-    /// Queues a meta row that is written with the next operation that needs a sync. It can be read immediately.
-    ///
-    /// A value of more than about 4,000 bytes closes the store, because there is no caller to report the error to.
-    pub fn put_meta_unsynced(&self, key: LogMeta, value: Vec<u8>) {
-        self.shared().put_unsynced(key, value);
-    }
-
-    /// Removes all entries from `index` on, beginning with the last. They can no longer be read from now on; `done` is
-    /// called once the removal is durable.
-    pub fn truncate_from(&self, index: u64, done: Done) {
-        self.shared().enqueue(Operation::Truncate { index, done });
-    }
-
-    /// Removes all entries up to and including `index`. They can no longer be read from now on.
-    ///
-    /// `purged` is stored as [`LogMeta::Purged`], and `done` is called once that row is durable. The entries themselves
-    /// are removed afterwards, in steps between other writes, even across a restart. If `index` is that of the last
-    /// entry or higher, the log becomes empty.
-    pub fn purge_through(&self, index: u64, purged: Vec<u8>, done: Done) {
-        self.shared().enqueue(Operation::Purge { index, purged, done });
-    }
-
-    /// The last value of a meta row, durable or not.
-    ///
-    /// # Errors
-    /// `Closed`.
-    pub fn get_meta(&self, key: LogMeta) -> Result<Option<Vec<u8>>, StorageError> {
-        self.shared().get_meta(key)
-    }
-
-    /// Durable entries with `start <= index < end` in ascending order, up to `max_bytes` of payload, but at least one if
-    /// there is any.
-    ///
-    /// Entries before the first or after the last are simply missing from the result.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged or missing entry, `Closed`, `Sled`. Never treat an error as «no entries».
-    pub fn read(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<(u64, Bytes)>, StorageError> {
-        self.shared().read(start, end, max_bytes)
-    }
-
     /// The index of the first entry; `None` for an empty log.
     ///
     /// # Errors
@@ -159,34 +164,58 @@ impl LogStore {
         self.shared().bounds().map(|bounds| bounds.map(|(first, _)| first))
     }
 
-    /// The index of the last entry, durable or not; `None` for an empty log.
-    ///
-    /// # Errors
-    /// `Closed`.
-    pub fn last_index(&self) -> Result<Option<u64>, StorageError> {
+    fn shared(&self) -> &Shared {
+        &self.handle.shared
+    }
+}
+
+impl Log for LogStore {
+    fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
+        self.shared().enqueue(Operation::Append { entries, done });
+    }
+
+    fn is_full(&self) -> bool {
+        self.shared().is_full()
+    }
+
+    fn put_meta(&self, key: LogMeta, value: Vec<u8>, done: Done) {
+        self.shared().enqueue(Operation::PutMeta { key, value, done });
+    }
+
+    fn put_meta_unsynced(&self, key: LogMeta, value: Vec<u8>) {
+        self.shared().put_unsynced(key, value);
+    }
+
+    fn truncate_from(&self, index: u64, done: Done) {
+        self.shared().enqueue(Operation::Truncate { index, done });
+    }
+
+    fn purge_through(&self, index: u64, purged: Vec<u8>, done: Done) {
+        self.shared().enqueue(Operation::Purge { index, purged, done });
+    }
+
+    fn get_meta(&self, key: LogMeta) -> Result<Option<Vec<u8>>, StorageError> {
+        self.shared().get_meta(key)
+    }
+
+    fn read(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<(u64, Bytes)>, StorageError> {
+        self.shared().read(start, end, max_bytes)
+    }
+
+    fn last_index(&self) -> Result<Option<u64>, StorageError> {
         self.shared().bounds().map(|bounds| bounds.map(|(_, last)| last))
     }
 
-    /// The approximate payload size of the entries on disk, in bytes. Purged entries only leave it step by step.
-    pub fn size_bytes(&self) -> u64 {
+    fn size_bytes(&self) -> u64 {
         self.shared().size_bytes.load(Ordering::Relaxed)
     }
 
-    /// The number of flushes since the log was opened.
-    pub fn sync_count(&self) -> u64 {
+    fn sync_count(&self) -> u64 {
         self.shared().sync_count.load(Ordering::Relaxed)
     }
 
-    /// How long the writer thread has been busy with its current write; zero if it is idle. Never blocks.
-    ///
-    /// # Errors
-    /// The first error of any read or write: the store is closed, and the node must stop.
-    pub fn busy_for(&self) -> Result<Duration, StorageError> {
+    fn busy_for(&self) -> Result<Duration, StorageError> {
         self.shared().database.failure().map(|()| self.shared().pulse.busy_for())
-    }
-
-    fn shared(&self) -> &Shared {
-        &self.handle.shared
     }
 }
 

@@ -8,44 +8,22 @@ use crate::error::StorageError;
 const FLUSH_BYTES: u64 = 8 << 20;
 
 /// A new generation that is being filled. Dropping it without [`Install::finish`] deletes its directory.
-pub struct Install {
-    store: MetadataStore,
-    // `None` only after `finish` has taken it.
-    generation: Option<Generation>,
-}
-
-impl Install {
-    pub(super) fn begin(store: MetadataStore, number: u64) -> Result<Self, StorageError> {
-        let generation = Generation::open(store.dir(), number)?;
-        Ok(Install { store, generation: Some(generation) })
-    }
-
+pub trait Install: Send + Sync {
     /// The number of the new generation.
-    pub fn generation(&self) -> u64 {
-        self.generation.as_ref().map_or(0, Generation::number)
-    }
+    fn generation(&self) -> u64;
 
     /// Adds rows in any order, and deletes those without a value. If a key appears more than once, the last value
     /// counts.
     ///
     /// # Errors
     /// `TooLarge`, in which case none of these rows is added; `Sled`, `Closed`.
-    pub fn put(&mut self, rows: &Rows) -> Result<(), StorageError> {
-        let generation = self.generation.as_ref().ok_or(StorageError::Closed)?;
-        generation.load(rows)?;
-        if generation.unflushed_bytes() >= FLUSH_BYTES {
-            generation.flush()?;
-        }
-        Ok(())
-    }
+    fn put(&mut self, rows: &Rows) -> Result<(), StorageError>;
 
     /// The value of a row that was added.
     ///
     /// # Errors
     /// `Sled`, `Closed`.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        self.generation.as_ref().ok_or(StorageError::Closed)?.get(key)
-    }
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
     /// Makes the rows durable, marks the generation as complete, and switches all clones of the store to it.
     ///
@@ -55,7 +33,41 @@ impl Install {
     /// # Errors
     /// `Superseded` if a later install finished first. After `Io` or `Sled`, the previous generation stays in use, but
     /// the node should stop, because the marker may or may not be on disk.
-    pub fn finish(mut self) -> Result<(), StorageError> {
+    fn finish(self: Box<Self>) -> Result<(), StorageError>;
+}
+
+pub(super) struct NewGeneration {
+    store: MetadataStore,
+    // `None` only after `finish` has taken it.
+    generation: Option<Generation>,
+}
+
+impl NewGeneration {
+    pub(super) fn begin(store: MetadataStore, number: u64) -> Result<Self, StorageError> {
+        let generation = Generation::open(store.dir(), number)?;
+        Ok(Self { store, generation: Some(generation) })
+    }
+}
+
+impl Install for NewGeneration {
+    fn generation(&self) -> u64 {
+        self.generation.as_ref().map_or(0, Generation::number)
+    }
+
+    fn put(&mut self, rows: &Rows) -> Result<(), StorageError> {
+        let generation = self.generation.as_ref().ok_or(StorageError::Closed)?;
+        generation.load(rows)?;
+        if generation.unflushed_bytes() >= FLUSH_BYTES {
+            generation.flush()?;
+        }
+        Ok(())
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        self.generation.as_ref().ok_or(StorageError::Closed)?.get(key)
+    }
+
+    fn finish(mut self: Box<Self>) -> Result<(), StorageError> {
         let generation = self.generation.take().ok_or(StorageError::Closed)?;
         if let Err(error) = generation.flush() {
             generation.retire();
@@ -65,7 +77,7 @@ impl Install {
     }
 }
 
-impl Drop for Install {
+impl Drop for NewGeneration {
     fn drop(&mut self) {
         if let Some(generation) = &self.generation {
             generation.retire();

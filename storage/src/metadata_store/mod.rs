@@ -25,6 +25,8 @@ use crate::error::StorageError;
 use drain::Buffered;
 use generation::Generation;
 pub use install::Install;
+use install::NewGeneration;
+use row_stream::GenerationStream;
 pub use row_stream::RowStream;
 
 /// The rows of one atomic batch: a key with its new value, or `None` to delete it. If a key appears more than once, the
@@ -39,6 +41,72 @@ pub const MAX_VALUE_BYTES: usize = database::MAX_VALUE_BYTES;
 
 /// The longest key in bytes.
 pub const MAX_KEY_BYTES: usize = 2048;
+
+/// The rows of an open state: a [`MetadataStore`], or its stand-in in the simulation.
+pub trait Metadata: Send + Sync {
+    /// The value of a key.
+    ///
+    /// # Errors
+    /// `Sled`, `Closed`.
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
+
+    /// Up to `limit` rows whose keys begin with `prefix` and come after the full key `after`, in ascending order.
+    ///
+    /// The result is consistent, and other reads and writes continue. But only 4 MiB of writes fit into memory until
+    /// the scan ends, so request at most some thousand rows at a time.
+    ///
+    /// # Errors
+    /// `Sled`, `Closed`.
+    fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError>;
+
+    /// Writes one atomic batch. It can be read immediately, and is durable after the next [`Self::flush`].
+    ///
+    /// After a crash, the store has the state after some write, which includes at least everything before the last
+    /// flush. Waits while more than 4 MiB are not in sled yet.
+    ///
+    /// # Errors
+    /// `TooLarge`, in which case nothing is written; `Sled`, `Closed`, also if an earlier write failed in the
+    /// background.
+    fn write(&self, rows: &Rows) -> Result<(), StorageError>;
+
+    /// Makes everything written so far durable. Other threads may write in the meantime.
+    ///
+    /// # Errors
+    /// `Sled`, `Closed`: do not treat anything as durable that was not before.
+    fn flush(&self) -> Result<(), StorageError>;
+
+    /// The size of the keys and values that were written since the last flush began, in bytes.
+    fn unflushed_bytes(&self) -> u64;
+
+    /// Streams all rows while writes continue. The stream stays valid after an install.
+    ///
+    /// # Errors
+    /// `Closed`.
+    fn stream(&self) -> Result<Box<dyn RowStream>, StorageError>;
+
+    /// Starts a new, empty generation. The current one stays in use.
+    ///
+    /// # Errors
+    /// `Io`, `Sled`.
+    fn begin_install(&self) -> Result<Box<dyn Install>, StorageError>;
+
+    /// How long the writer thread of the current generation has been busy with its current write; zero if it is idle.
+    /// Never blocks for long.
+    ///
+    /// # Errors
+    /// The first error of any read or write: the store is closed, and the node must stop.
+    fn busy_for(&self) -> Result<Duration, StorageError>;
+
+    /// Increases with each batch that is written, and with each install.
+    fn batches(&self) -> (u64, u64);
+
+    /// Closes the store, because a row that was read is damaged. From then on, [`Self::busy_for`] returns this
+    /// reason.
+    fn close(&self, reason: &StorageError);
+
+    /// The number of the current generation.
+    fn generation(&self) -> u64;
+}
 
 /// The state of one node. Clones share the store.
 ///
@@ -74,98 +142,6 @@ impl MetadataStore {
         })
     }
 
-    /// The value of a key.
-    ///
-    /// # Errors
-    /// `Sled`, `Closed`.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        self.current().get(key)
-    }
-
-    /// Up to `limit` rows whose keys begin with `prefix` and come after the full key `after`, in ascending order.
-    ///
-    /// The result is consistent, and other reads and writes continue. But only 4 MiB of writes fit into memory until
-    /// the scan ends, so request at most some thousand rows at a time.
-    ///
-    /// # Errors
-    /// `Sled`, `Closed`.
-    pub fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
-        self.current().scan(prefix, after, limit)
-    }
-
-    /// Writes one atomic batch. It can be read immediately, and is durable after the next [`MetadataStore::flush`].
-    ///
-    /// After a crash, the store has the state after some write, which includes at least everything before the last
-    /// flush. Waits while more than 4 MiB are not in sled yet.
-    ///
-    /// # Errors
-    /// `TooLarge`, in which case nothing is written; `Sled`, `Closed`, also if an earlier write failed in the
-    /// background.
-    pub fn write(&self, rows: &Rows) -> Result<(), StorageError> {
-        // Held for the whole batch, because during a switch it could otherwise end up in the old generation.
-        let current = self.inner.current.read();
-        current.write(rows)
-    }
-
-    /// Makes everything written so far durable. Other threads may write in the meantime.
-    ///
-    /// # Errors
-    /// `Sled`, `Closed`: do not treat anything as durable that was not before.
-    pub fn flush(&self) -> Result<(), StorageError> {
-        self.current().flush()
-    }
-
-    /// The size of the keys and values that were written since the last flush began, in bytes.
-    pub fn unflushed_bytes(&self) -> u64 {
-        self.current().unflushed_bytes()
-    }
-
-    /// Streams all rows while writes continue. The stream stays valid after an install.
-    ///
-    /// # Errors
-    /// `Closed`.
-    pub fn stream(&self) -> Result<RowStream, StorageError> {
-        RowStream::begin(self.current())
-    }
-
-    /// Starts a new, empty generation. The current one stays in use.
-    ///
-    /// # Errors
-    /// `Io`, `Sled`.
-    pub fn begin_install(&self) -> Result<Install, StorageError> {
-        let number = self.inner.next_generation.fetch_add(1, Ordering::Relaxed);
-        Install::begin(self.clone(), number)
-    }
-
-    /// How long the writer thread of the current generation has been busy with its current write; zero if it is idle.
-    /// Never blocks for long.
-    ///
-    /// # Errors
-    /// The first error of any read or write: the store is closed, and the node must stop.
-    pub fn busy_for(&self) -> Result<Duration, StorageError> {
-        self.current().busy_for()
-    }
-
-    /// Increases with each batch that is written, and with each install.
-    pub fn batches(&self) -> (u64, u64) {
-        let current = self.current();
-        (current.number(), current.buffered().map_or(0, Buffered::written))
-    }
-
-    /// Closes the store, because a row that was read is damaged. From then on, [`MetadataStore::busy_for`] returns this
-    /// reason.
-    pub fn close(&self, reason: &StorageError) {
-        if let Ok(buffered) = self.current().buffered() {
-            tracing::error!(error = %reason, "the state is closed");
-            buffered.fail(reason.clone());
-        }
-    }
-
-    /// The number of the current generation.
-    pub fn generation(&self) -> u64 {
-        self.current().number()
-    }
-
     fn current(&self) -> Arc<Generation> {
         self.inner.current.read().clone()
     }
@@ -190,6 +166,59 @@ impl MetadataStore {
         let former = std::mem::replace(&mut *self.inner.current.write(), Arc::new(generation));
         former.retire();
         Ok(())
+    }
+}
+
+impl Metadata for MetadataStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        self.current().get(key)
+    }
+
+    fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
+        self.current().scan(prefix, after, limit)
+    }
+
+    fn write(&self, rows: &Rows) -> Result<(), StorageError> {
+        // Held for the whole batch, because during a switch it could otherwise end up in the old generation.
+        let current = self.inner.current.read();
+        current.write(rows)
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        self.current().flush()
+    }
+
+    fn unflushed_bytes(&self) -> u64 {
+        self.current().unflushed_bytes()
+    }
+
+    fn stream(&self) -> Result<Box<dyn RowStream>, StorageError> {
+        Ok(Box::new(GenerationStream::begin(self.current())?))
+    }
+
+    fn begin_install(&self) -> Result<Box<dyn Install>, StorageError> {
+        let number = self.inner.next_generation.fetch_add(1, Ordering::Relaxed);
+        Ok(Box::new(NewGeneration::begin(self.clone(), number)?))
+    }
+
+    fn busy_for(&self) -> Result<Duration, StorageError> {
+        self.current().busy_for()
+    }
+
+    fn batches(&self) -> (u64, u64) {
+        let current = self.current();
+        (current.number(), current.buffered().map_or(0, Buffered::written))
+    }
+
+    fn close(&self, reason: &StorageError) {
+        if let Ok(buffered) = self.current().buffered() {
+            tracing::error!(error = %reason, "the state is closed");
+            buffered.fail(reason.clone());
+        }
+    }
+
+    fn generation(&self) -> u64 {
+        self.current().number()
     }
 }
 

@@ -21,7 +21,16 @@ const GATHERED_BYTES: usize = 512 << 10;
 const PAGE: usize = 256;
 
 /// All rows, read in chunks. After it is dropped, writes are no longer gathered for it.
-pub struct RowStream {
+pub trait RowStream: Send {
+    /// The next rows, with about `max_bytes` of keys and values, but at least one row; `None` after the last. A key may
+    /// appear more than once: the last value counts.
+    ///
+    /// # Errors
+    /// `ReaderTooSlow` if more than 64 MiB were written since the last chunk; `Sled`, `Closed`.
+    fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Rows>, StorageError>;
+}
+
+pub(super) struct GenerationStream {
     generation: Arc<Generation>,
     /// `None` once the scan has ended.
     gathered: Option<Arc<Mutex<Gathered>>>,
@@ -31,31 +40,11 @@ pub struct RowStream {
     after: Option<Vec<u8>>,
 }
 
-impl RowStream {
+impl GenerationStream {
     pub(super) fn begin(generation: Arc<Generation>) -> Result<Self, StorageError> {
         let gathered = Arc::new(Mutex::new(Gathered(Some(Table::default()))));
         generation.buffered()?.gather_for(&gathered);
-        Ok(RowStream { generation, gathered: Some(gathered), next: Rows::new().into_iter(), after: None })
-    }
-
-    /// The next rows, with about `max_bytes` of keys and values, but at least one row; `None` after the last. A key may
-    /// appear more than once: the last value counts.
-    ///
-    /// # Errors
-    /// `ReaderTooSlow` if more than 64 MiB were written since the last chunk; `Sled`, `Closed`.
-    pub fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Rows>, StorageError> {
-        let (mut chunk, mut bytes) = (Rows::new(), 0);
-        while chunk.is_empty() || bytes < max_bytes {
-            match self.next.next() {
-                Some((key, value)) => {
-                    bytes += key.len() + value.as_ref().map_or(0, Vec::len);
-                    chunk.push((key, value));
-                }
-                None if self.read_on()? => {}
-                None => break,
-            }
-        }
-        Ok((!chunk.is_empty()).then_some(chunk))
+        Ok(Self { generation, gathered: Some(gathered), next: Rows::new().into_iter(), after: None })
     }
 
     /// Reads the rows to return next. Returns `false` at the end.
@@ -76,5 +65,22 @@ impl RowStream {
         }
         self.next = rows.into_iter();
         Ok(true)
+    }
+}
+
+impl RowStream for GenerationStream {
+    fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Rows>, StorageError> {
+        let (mut chunk, mut bytes) = (Rows::new(), 0);
+        while chunk.is_empty() || bytes < max_bytes {
+            match self.next.next() {
+                Some((key, value)) => {
+                    bytes += key.len() + value.as_ref().map_or(0, Vec::len);
+                    chunk.push((key, value));
+                }
+                None if self.read_on()? => {}
+                None => break,
+            }
+        }
+        Ok((!chunk.is_empty()).then_some(chunk))
     }
 }

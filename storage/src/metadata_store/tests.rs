@@ -36,7 +36,7 @@ fn apply(model: &mut Model, rows: Rows) {
 }
 
 /// What a reader of the whole stream ends up with.
-fn all(stream: &mut RowStream, max_bytes: usize) -> Model {
+fn all(stream: &mut Box<dyn RowStream>, max_bytes: usize) -> Model {
     let mut read = Model::new();
     while let Some(chunk) = stream.next_chunk(max_bytes).unwrap() {
         apply(&mut read, chunk);
@@ -95,7 +95,7 @@ fn a_stream_gives_the_state_of_one_moment_while_rows_change() {
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut written: Vec<Rows> = Vec::new();
-    let mut streams: Vec<(RowStream, Model)> = Vec::new();
+    let mut streams: Vec<(Box<dyn RowStream>, Model)> = Vec::new();
     let mut finished = 0;
     for number in 0..3000_u32 {
         let mut rows = random_rows(&mut random);

@@ -1,12 +1,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use flotilla_storage::{Algorithm, Digest, MetadataStore};
+use flotilla_storage::{Algorithm, Digest};
+use tokio::time::Instant;
 
 use super::*;
 use crate::level::Levels;
+use crate::machine::open_state;
 use crate::state_machine::long_rows;
 use crate::state_store::StateStore;
 use crate::store_tests::{apply, founding, link, manifest};
@@ -59,7 +61,7 @@ async fn with_any_flipped_byte_a_state_is_refused_or_has_every_row() {
         apply(&mut state, entries(from).take((to - from) as usize)).await;
         store.flush().expect("flushed");
     }
-    let store = MetadataStore::open(dir.path()).expect("closed by now");
+    let store = open_state(dir.path()).expect("closed by now");
     let expected = Checksum::of(&store).expect("a checksum");
     assert!(Registry::new(store).verify().expect("intact") > 600);
 
@@ -71,8 +73,8 @@ async fn with_any_flipped_byte_a_state_is_refused_or_has_every_row() {
             let place = format!("byte {at} of {}", file.display());
             let Some(at) = Some(at).filter(|at| *at < size) else { continue };
             let opened = StateStore::open(flipped(dir.path(), &file, at).path(), Levels::SUPPORTED);
-            let checked = MetadataStore::open(flipped(dir.path(), &file, at).path())
-                .and_then(|store| Registry::new(store).verify());
+            let checked =
+                open_state(flipped(dir.path(), &file, at).path()).and_then(|store| Registry::new(store).verify());
             assert_eq!(opened.is_err(), checked.is_err(), "{place}: fsck finds {checked:?}");
             let Ok((mut state, store, watches)) = opened else {
                 refused += 1;
@@ -91,7 +93,7 @@ async fn with_any_flipped_byte_a_state_is_refused_or_has_every_row() {
 #[test]
 fn a_damaged_row_closes_the_state_with_the_reason() {
     let dir = tempfile::tempdir().expect("a folder");
-    let store = MetadataStore::open(dir.path()).expect("a state");
+    let store = open_state(dir.path()).expect("a state");
     let digest = Digest::of(Algorithm::Sha256, b"manifest");
     let mut row = wire::encode(Kind::Row, &7u64).expect("encoded");
     *row.last_mut().expect("a byte") ^= 1;
@@ -107,7 +109,7 @@ fn a_damaged_row_closes_the_state_with_the_reason() {
 #[test]
 fn a_long_row_that_is_replaced_while_it_is_read_is_not_damaged() {
     let dir = tempfile::tempdir().expect("a folder");
-    let store = MetadataStore::open(dir.path()).expect("a state");
+    let store = open_state(dir.path()).expect("a state");
     let key = keys::layout();
     let version = |number: u8| {
         let value = wire::encode(Kind::Row, &vec![number; 40_000]).expect("encoded");

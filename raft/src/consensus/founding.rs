@@ -1,0 +1,174 @@
+//! How an empty node finds its cluster.
+//!
+//! It asks all configured peers. If one of them belongs to a cluster, the node joins it. If all initial nodes respond
+//! that they are empty, the first of them by name creates the cluster. Otherwise, the node waits. So a node that lost
+//! its disk never creates a second cluster next to the existing one.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use crate::command::Command;
+use crate::consensus::{Consensus, ProposeError};
+use crate::member::{NodeId, NodeRecord};
+use crate::network::{Call, Identity, JoinReply, JoinRequest};
+
+/// How long a peer may take to respond.
+const ASK_LIMIT: Duration = Duration::from_secs(2);
+
+/// How long a new cluster waits for all its nodes to say which levels they support.
+const LEVEL_RAISED_WITHIN: Duration = Duration::from_secs(10);
+
+/// The pause between two checks whether the level is raised, or the cluster has an id.
+const LOOK_EACH: Duration = Duration::from_millis(50);
+
+/// How the search for a cluster ended.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Search {
+    /// This node is a member now.
+    Joined,
+    /// There is no cluster, and this node is the one to create it: see [`Consensus::found`].
+    MayFound(BTreeMap<NodeId, NodeRecord>),
+}
+
+impl Consensus {
+    /// Asks the peers once, and joins their cluster if they have one. A new cluster has `initial` nodes. `left_out` is
+    /// the advice to give if that number was not configured.
+    ///
+    /// # Errors
+    /// What this node is waiting for.
+    pub async fn search_cluster(&self, initial: usize, left_out: Option<&str>) -> Result<Search, String> {
+        let own = self.identity();
+        // The node need not ask itself.
+        let others = self.options().peers.iter().filter(|peer| **peer != own.record.peer_address);
+        let asked = others.map(|peer| async move { (peer, self.identity_of(peer, ASK_LIMIT).await) });
+        let mut known = BTreeMap::from([(own.id, own.clone())]);
+        let (mut silent, mut clusters) = (Vec::new(), BTreeMap::new());
+        for (peer, answer) in join_all(asked).await {
+            match answer {
+                Ok(identity) => {
+                    if let Some(cluster_id) = identity.cluster_id.filter(|_| identity.id != own.id) {
+                        clusters.entry(cluster_id).or_insert(peer);
+                    }
+                    known.insert(identity.id, identity);
+                }
+                Err(problem) => {
+                    tracing::debug!(peer, error = %problem, "a peer does not respond");
+                    silent.push(peer.as_str());
+                }
+            }
+        }
+        // The address of a node that no longer exists may belong to another cluster by now.
+        if let Some(((one, at), (other, there))) = clusters.iter().zip(clusters.iter().skip(1)).next() {
+            return Err(format!(
+                "the peers belong to different clusters ({at} to {one}, {there} to {other}): remove those from \
+                 `peers` that are not in this node's cluster"
+            ));
+        }
+        if let Some((cluster_id, peer)) = clusters.pop_first() {
+            return self.join(peer, cluster_id).await.map(|()| Search::Joined);
+        }
+        let known: Vec<Identity> = known.into_values().collect();
+        all_answer(known.len(), &silent, initial, left_out)?;
+        founders(&known, &own.record.name).map(Search::MayFound)
+    }
+
+    /// Creates a cluster of these nodes. All must be empty, and this node must be one of them. The first log entry
+    /// names the nodes. [`Consensus::name_cluster`] gives the cluster its id.
+    ///
+    /// # Errors
+    /// The reason as a text, for example that this node is not empty.
+    pub async fn found(&self, nodes: BTreeMap<NodeId, NodeRecord>) -> Result<(), String> {
+        self.raft().initialize(nodes).await.map_err(|problem| problem.to_string())
+    }
+
+    /// Returns once the cluster has an id. Whichever node is the leader of a new cluster gives it one, so that it gets
+    /// an id even if the node that created it fails before that.
+    pub async fn name_cluster(&self) {
+        loop {
+            match self.registry().cluster_id() {
+                Ok(Some(cluster_id)) => return tracing::info!(%cluster_id, "this node belongs to a cluster"),
+                Ok(None) if self.leader() == Some(self.node_id()) => {
+                    if let Err(problem) = self.propose_id().await {
+                        tracing::debug!(error = %problem, "cannot give the cluster an id yet");
+                    }
+                }
+                Ok(None) => {}
+                Err(problem) => return tracing::error!(error = %problem, "cannot read the cluster's id"),
+            }
+            tokio::time::sleep(LOOK_EACH).await;
+        }
+    }
+
+    /// Raises the level of the state first, so that a new cluster does not begin with an old one.
+    async fn propose_id(&self) -> Result<(), ProposeError> {
+        let began = Instant::now();
+        while self.level() < self.options().levels.highest && began.elapsed() < LEVEL_RAISED_WITHIN {
+            // There is no quorum until the other nodes have answered the first pings.
+            let _ = self.upgrade().await;
+            tokio::time::sleep(LOOK_EACH).await;
+        }
+        self.propose(Uuid::new_v4(), Command::Found { cluster_id: Uuid::new_v4() }).await.map(drop)
+    }
+
+    async fn join(&self, peer: &str, cluster_id: Uuid) -> Result<(), String> {
+        let (id, record, levels) = (self.node_id(), self.record().clone(), self.options().levels);
+        let (request, mut address) = (JoinRequest { id, record, cluster_id, levels }, peer.to_owned());
+        // A follower names the leader, which may change in the meantime.
+        for _ in 0..3 {
+            match self.client().call(&address, None, Call::Join, &request, ASK_LIMIT).await {
+                Ok(JoinReply::Member(members)) => {
+                    tracing::info!(%cluster_id, members = members.len(), "joined the cluster");
+                    return Ok(());
+                }
+                Ok(JoinReply::NotLeader(Some(leader))) => address = leader.peer_address,
+                Ok(JoinReply::NotLeader(None)) => break,
+                Ok(JoinReply::Refused(reason)) => {
+                    return Err(format!("cluster {cluster_id} refuses this node: {reason}"));
+                }
+                Err(problem) => return Err(format!("waiting for {address}: {problem}")),
+            }
+        }
+        Err(format!("waiting for cluster {cluster_id} to elect a leader, for which a majority of its nodes must run"))
+    }
+}
+
+/// Checks that exactly the initial nodes respond.
+fn all_answer(known: usize, silent: &[&str], initial: usize, left_out: Option<&str>) -> Result<(), String> {
+    if !silent.is_empty() {
+        let waiting = format!("waiting for {} of the {initial} initial nodes: {}", silent.len(), silent.join(", "));
+        return Err(left_out.map_or(waiting.clone(), |advice| format!("{waiting}. {advice}")));
+    }
+    if known < initial {
+        let more = initial - known;
+        return Err(format!(
+            "waiting for {more} more initial nodes: {known} of {initial} respond; are all of them in `peers`?"
+        ));
+    }
+    match left_out {
+        _ if known == initial => Ok(()),
+        Some(advice) => Err(format!("No cluster yet: {advice}")),
+        None => Err(format!(
+            "{known} nodes respond, but `initial_cluster_size` is {initial}: waiting for a cluster to join"
+        )),
+    }
+}
+
+/// The members of the new cluster, if the node called `own` is the one to create it.
+fn founders(known: &[Identity], own: &str) -> Result<BTreeMap<NodeId, NodeRecord>, String> {
+    if let Some(busy) = known.iter().find(|node| !node.empty) {
+        return Err(format!("waiting for {}, which is joining a cluster", busy.record.name));
+    }
+    let mut names: Vec<&str> = known.iter().map(|node| node.record.name.as_str()).collect();
+    names.sort_unstable();
+    if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
+        return Err(format!("two nodes have the name {}: give each its own `name`", twice[0]));
+    }
+    match names.first() {
+        Some(first) if *first != own => Err(format!("waiting for {first} to create the cluster")),
+        _ => Ok(known.iter().map(|node| (node.id, node.record.clone())).collect()),
+    }
+}
