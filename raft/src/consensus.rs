@@ -122,6 +122,8 @@ struct ConsensusInner {
     receiving: Mutex<Receiving>,
     /// Locked while a member is removed.
     removing: Mutex<()>,
+    /// The members, as the answer to this node's request to join has listed them.
+    introduced: parking_lot::Mutex<Vec<Member>>,
     blobs: parking_lot::Mutex<BlobCounts>,
     /// The fingerprint of the secrets in use.
     secret: AtomicU32,
@@ -205,6 +207,7 @@ impl Consensus {
             queues: RwLock::new(None),
             receiving: Mutex::default(),
             removing: Mutex::default(),
+            introduced: parking_lot::Mutex::default(),
             blobs: parking_lot::Mutex::default(),
             secret: AtomicU32::new(0),
             tasks,
@@ -214,6 +217,7 @@ impl Consensus {
         let tasks = consensus.tasks();
         tasks.spawn("snapshots", |task| consensus.clone().build_snapshots(task));
         tasks.every("state comparison", contradiction::COMPARED_EACH, &consensus, Self::compare_states);
+        tasks.every("joining", founding::REJOIN_EACH, &consensus, Self::rejoin);
         tasks.spawn("log report", |task| consensus.clone().watch_log(task));
         tasks.spawn("voters", |task| consensus.clone().keep_voters(task));
         Ok(consensus)
@@ -323,8 +327,9 @@ impl Consensus {
     }
 
     /// The time that this node, as the leader, gives to an entry. This is not just its own clock: if that jumped
-    /// forward, it would advance the time of the state, which never goes back.
-    fn stamp_ms(&self) -> u64 {
+    /// forward, it would advance the time of the state, which never goes back. `None` until it knows the clocks of a
+    /// majority.
+    fn stamp_ms(&self) -> Option<u64> {
         self.inner.liveness.time_ms(&self.members())
     }
 

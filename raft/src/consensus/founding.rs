@@ -3,18 +3,22 @@
 //! It asks all configured peers. If one of them belongs to a cluster, the node joins it. If all initial nodes respond
 //! that they are empty, the first of them by name creates the cluster. Otherwise, the node waits. So a node that lost
 //! its disk never creates a second cluster next to the existing one.
+//!
+//! A node has only joined for certain once it has applied the entry that adds it. Until then, it asks again whenever a
+//! member does not know it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::command::Command;
 use crate::consensus::{Consensus, ProposeError};
 use crate::member::{NodeId, NodeRecord};
-use crate::network::{Call, Identity, JoinReply, JoinRequest};
+use crate::network::{Call, Identity, JoinReply, JoinRequest, Pong};
 
 /// How long a peer may take to respond.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
@@ -24,6 +28,9 @@ const LEVEL_RAISED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The pause between two checks whether the level is raised, or the cluster has an id.
 const LOOK_EACH: Duration = Duration::from_millis(50);
+
+/// How often a node checks whether it has to ask again to be added.
+pub(super) const REJOIN_EACH: Duration = Duration::from_secs(2);
 
 /// How the search for a cluster ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -114,6 +121,46 @@ impl Consensus {
         self.propose(Uuid::new_v4(), Command::Found { cluster_id: Uuid::new_v4() }).await.map(drop)
     }
 
+    /// The ids and addresses of the other members. A node that has not applied its own membership yet takes them from its
+    /// log, and from the answer to its request to join.
+    pub(super) fn other_members(&self) -> Vec<(NodeId, String)> {
+        let members = if self.is_member() { self.members().to_vec() } else { self.inner.introduced.lock().clone() };
+        let mut others: BTreeMap<_, _> =
+            members.into_iter().map(|other| (other.id, other.record.peer_address)).collect();
+        if !self.is_member() {
+            let logged = self.raft().metrics().borrow_watched().membership_config.clone();
+            others.extend(logged.nodes().map(|(id, record)| (*id, record.peer_address.clone())));
+        }
+        others.remove(&self.node_id());
+        others.into_iter().collect()
+    }
+
+    fn is_member(&self) -> bool {
+        self.members().iter().any(|member| member.id == self.node_id())
+    }
+
+    /// Asks again to be added if the first time came to nothing, for example because the leader failed after it had
+    /// sent its log, but before the entry was committed. The node is no longer empty then, and no leader knows it.
+    pub(super) async fn rejoin(self) -> Result<(), String> {
+        if self.is_member() {
+            return Ok(());
+        }
+        let (own, client) = (self.node_id(), self.client());
+        // These calls name ids, so only the cluster from which the log came can answer them.
+        let asked = self.other_members().into_iter().map(async |(id, address)| {
+            let pong: Pong = client.call(&address, Some(id), Call::Ping, &own, ASK_LIMIT).await.ok()?;
+            Some((pong, address))
+        });
+        let newest = join_all(asked).await.into_iter().flatten().max_by_key(|(pong, _)| pong.applied_index);
+        let Some((pong, address)) = newest.filter(|(pong, _)| !pong.knows_caller) else { return Ok(()) };
+        match client.call(&address, Some(pong.id), Call::Identity, &(), ASK_LIMIT).await {
+            Ok(Identity { cluster_id: Some(cluster_id), .. }) if !self.is_member() => {
+                self.join(&address, cluster_id).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     async fn join(&self, peer: &str, cluster_id: Uuid) -> Result<(), String> {
         let (id, record, levels) = (self.node_id(), self.record().clone(), self.options().levels);
         let (request, mut address) = (JoinRequest { id, record, cluster_id, levels }, peer.to_owned());
@@ -122,6 +169,7 @@ impl Consensus {
             match self.client().call(&address, None, Call::Join, &request, ASK_LIMIT).await {
                 Ok(JoinReply::Member(members)) => {
                     tracing::info!(%cluster_id, members = members.len(), "joined the cluster");
+                    *self.inner.introduced.lock() = members;
                     return Ok(());
                 }
                 Ok(JoinReply::NotLeader(Some(leader))) => address = leader.peer_address,

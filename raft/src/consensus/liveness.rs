@@ -169,24 +169,22 @@ impl Liveness {
         close > all / 2
     }
 
-    /// The time on which most voters agree, in milliseconds since the Unix epoch. This is this node's own clock, unless
-    /// more than half of the known clocks differ from it too much; then it is their median.
-    pub(crate) fn time_ms(&self, members: &[Member]) -> u64 {
+    /// The latest time that the clocks of a majority of the voters have reached, in milliseconds since the Unix epoch;
+    /// `None` if fewer clocks are known. If this node's own clock is close to it, that one is used.
+    pub(crate) fn time_ms(&self, members: &[Member]) -> Option<u64> {
         let own_ms = now_ms();
         let seen = self.shared.seen.lock();
         let voters = members.iter().filter(|member| member.voter);
         let mut clocks: Vec<u64> = voters
+            .clone()
             .filter_map(|voter| match voter.id == self.shared.own_id {
                 true => Some(own_ms),
                 false => seen.get(&voter.id).and_then(Contact::clock_ms),
             })
             .collect();
         clocks.sort_unstable();
-        let others = clocks.iter().filter(|clock| clock.abs_diff(own_ms) > CLOCK_MAX_MS).count();
-        match clocks.get(clocks.len().saturating_sub(1) / 2) {
-            Some(middle) if 2 * others > clocks.len() => *middle,
-            _ => own_ms,
-        }
+        let reached_ms = *clocks.iter().nth_back(voters.count() / 2)?;
+        Some(if reached_ms.abs_diff(own_ms) > CLOCK_MAX_MS { reached_ms } else { own_ms })
     }
 
     /// The approximate difference between the clock of a reachable node and ours, in milliseconds.
@@ -296,17 +294,19 @@ mod tests {
         let voter = |id| Member { id, record: NodeRecord::default(), voter: true, seat: Seat::default() };
         let members: Vec<Member> = (1..=3).map(voter).collect();
         let liveness = Liveness::new(1, Confirmed::default());
-        let off_by = |liveness: &Liveness| (liveness.time_ms(&members) + 500 - now_ms()) / 1000;
+        let off_by =
+            |liveness: &Liveness| Some((liveness.time_ms(&members)? as i64 - now_ms() as i64 + 500).div_euclid(1000));
         let says = |id, time_ms| {
             liveness.heard(id, Ok(Pong { id, time_ms, ..Pong::default() }), 1);
             (liveness.clock_agrees(&members), off_by(&liveness))
         };
         // No other node has answered, so nothing confirms or contradicts this node's clock.
-        assert_eq!((liveness.clock_agrees(&members), off_by(&liveness)), (false, 0));
-        assert_eq!(says(2, now_ms() + 60_000), (false, 0));
-        assert_eq!(says(3, now_ms()), (true, 0));
-        assert_eq!(says(3, now_ms() + 80_000), (false, 60), "two against one: the one in the middle");
-        assert_eq!(says(2, now_ms() + 2_000), (true, 0));
+        assert_eq!((liveness.clock_agrees(&members), off_by(&liveness)), (false, None));
+        assert_eq!(says(2, now_ms() - 60_000), (false, Some(-60)), "one against one: the earlier one");
+        assert_eq!(says(2, now_ms() + 60_000), (false, Some(0)));
+        assert_eq!(says(3, now_ms()), (true, Some(0)));
+        assert_eq!(says(3, now_ms() + 80_000), (false, Some(60)), "two against one: the one in the middle");
+        assert_eq!(says(2, now_ms() + 2_000), (true, Some(0)));
     }
 
     #[test]

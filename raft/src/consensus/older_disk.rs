@@ -94,9 +94,7 @@ impl Consensus {
     /// Reports to the other members how far this node has confirmed the log. Returns how far it had, as far as they
     /// remember.
     pub(crate) async fn report_log(&self) -> u64 {
-        let (id, members) = (self.node_id(), self.members());
-        let others = members.iter().filter(|member| member.id != id);
-        let others: Vec<_> = others.map(|other| (other.id, other.record.peer_address.clone())).collect();
+        let (id, others) = (self.node_id(), self.other_members());
         let synced = self.raft().watch_log_progress().get().and_then(|synced| synced.last_log_id);
         // Entries may be applied before they are synced. After a power cut, they would be missing.
         let index = synced.map_or(0, |log_id| log_id.index).min(self.applied_index());

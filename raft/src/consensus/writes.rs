@@ -106,7 +106,8 @@ impl Consensus {
 
     /// Proposes a command if this node is the leader.
     pub(crate) async fn propose_here(&self, mut proposal: Proposal) -> ProposeReply {
-        proposal.time_ms = self.stamp_ms();
+        let Some(time_ms) = self.stamp_ms() else { return ProposeReply::NotLeader(None) };
+        proposal.time_ms = time_ms;
         match self.inner.raft.client_write(Arc::new(proposal)).await {
             Ok(written) => ProposeReply::Answered(written.data),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
