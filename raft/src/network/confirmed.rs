@@ -15,6 +15,8 @@ pub(crate) struct Confirmed(Arc<Mutex<BTreeMap<NodeId, ConfirmedLog>>>);
 struct ConfirmedLog {
     /// The highest index that was committed and that the node had on its disk.
     index: u64,
+    /// The term in which this node last led it, and how far its log matched then, committed or not.
+    matched: (u64, u64),
     /// The node no longer has the log up to there.
     is_lost: bool,
 }
@@ -35,6 +37,19 @@ impl Confirmed {
         let mut nodes = self.0.lock();
         let known = nodes.entry(id).or_default();
         known.index = known.index.max(index);
+    }
+
+    /// The node has told this one, as the leader of `term`, that it has the log up to this index.
+    pub(crate) fn matched(&self, id: NodeId, term: u64, index: u64) {
+        let mut nodes = self.0.lock();
+        let known = nodes.entry(id).or_default();
+        known.matched = known.matched.max((term, index));
+    }
+
+    /// The index up to which the node must have the log of this one, as the leader of `term`.
+    pub(crate) fn expected(&self, id: NodeId, term: u64) -> u64 {
+        let Some(ConfirmedLog { index, matched, .. }) = self.0.lock().get(&id).copied() else { return 0 };
+        if matched.0 == term { index.max(matched.1) } else { index }
     }
 
     /// Sets whether the node lacks a part of the log that it had confirmed.

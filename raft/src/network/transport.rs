@@ -103,7 +103,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let confirmed = self.confirmed.index(self.target);
+        let term = rpc.vote.leader_id.term;
+        let confirmed = self.confirmed.expected(self.target, term);
         let appended = self.call::<_, AppendedForm>(Call::Append, &AppendForm::from(&rpc), APPEND_LIMIT).await?;
         let previous = rpc.prev_log_id.map_or(0, |previous| previous.index);
         // Nothing is known of a node with an empty log.
@@ -111,6 +112,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // openraft would send the same again at once, for ever.
             self.confirmed.set_lost(self.target, true);
             return Err(RPCError::Unreachable(Unreachable::from_string("it lacks log entries that it had confirmed")));
+        }
+        if appended == AppendedForm::All {
+            self.confirmed.matched(self.target, term, rpc.entries.last().map_or(previous, |last| last.log_id.index));
         }
         Ok(appended.into())
     }
@@ -154,6 +158,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sender.send(vote, &state) => {
                 let response = sent.map_err(|problem| StreamingError::from(rpc_error(problem)))?;
+                let index = snapshot.meta.last_log_id.filter(|_| response.vote == vote).map_or(0, |last| last.index);
+                self.confirmed.matched(self.target, vote.leader_id.term, index);
                 self.counters.sent.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 Ok(response)
             }
