@@ -159,11 +159,11 @@ impl Consensus {
             }
             self.replace_lost(&mut lost).await;
             self.upgrade_if_stable().await;
-            task.report(self.look_at_voters(&mut kept_up, self.options().voters_max).await);
+            task.report(self.look_at_voters(&mut kept_up, &lost).await);
         }
     }
 
-    async fn look_at_voters(&self, kept_up: &mut BTreeMap<NodeId, Instant>, voters_max: usize) -> Result<(), String> {
+    async fn look_at_voters(&self, kept_up: &mut BTreeMap<NodeId, Instant>, lost: &Lost) -> Result<(), String> {
         let is_joint = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
@@ -194,11 +194,13 @@ impl Consensus {
                 votes: member.voter,
                 reachable: self.reachable(member.id),
                 leaves: member.seat.draining,
+                // Only learners replace a lost node.
                 may_vote: !member.seat.draining
+                    && !lost.keys().any(|(_, by)| *by == member.id)
                     && kept_up.get(&member.id).is_some_and(|since| now - *since >= KEPT_UP_FOR),
             })
             .collect();
-        let Some(step) = next_step(&standings, self.node_id(), voters_max) else { return Ok(()) };
+        let Some(step) = next_step(&standings, self.node_id(), self.options().voters_max) else { return Ok(()) };
         let (verb, ids) = match &step {
             Step::Promote(ids) => ("adding", ids.clone()),
             Step::Demote(id) => ("removing", BTreeSet::from([*id])),
