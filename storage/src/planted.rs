@@ -17,6 +17,14 @@ pub enum Bug {
     SkipRow,
     /// A new release applies an entry in another way than the former one, at the same level.
     ApplyDifferently,
+    /// A request that is repeated is applied again.
+    ForgetRequests,
+    /// A new node votes before it has the log.
+    VoteAtOnce,
+    /// A member is removed even if the others are no quorum.
+    RemoveWithoutQuorum,
+    /// The level is raised while older releases still run.
+    RaiseLevelEarly,
 }
 
 impl Bug {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_storage::format::RELEASE;
+use flotilla_storage::planted::Bug;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 
@@ -64,8 +65,8 @@ impl Consensus {
             return JoinReply::Refused(problem);
         }
         // The node is added without a vote: if it never appears, it must not raise the quorum (case C43).
-        let change = ChangeMembers::AddNodes(BTreeMap::from([(id, record)]));
-        match self.change(change).await {
+        let add = if Bug::VoteAtOnce.is_planted() { ChangeMembers::AddVoters } else { ChangeMembers::AddNodes };
+        match self.change(add(BTreeMap::from([(id, record)]))).await {
             Ok(()) => JoinReply::Member(self.members().to_vec()),
             // Without a majority, the node may still be the leader in its own eyes.
             Err(_) if self.leader() != Some(self.node_id()) || !self.quorum_reachable() => JoinReply::NotLeader(None),

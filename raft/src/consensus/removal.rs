@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use flotilla_storage::planted::Bug;
 use futures::future::join_all;
 use openraft::ChangeMembers;
 use serde::{Deserialize, Serialize};
@@ -163,7 +164,7 @@ fn removal_refused(members: &[Seen<'_>], id: NodeId, how: Removal, copies_min: u
     if all == 0 {
         return Some("it is the last voter: without it, there would be no cluster".into());
     }
-    if answer <= all / 2 {
+    if answer <= all / 2 && !Bug::RemoveWithoutQuorum.is_planted() {
         return Some(format!(
             "only {answer} of the {all} remaining voters can be reached: the cluster could not write any more"
         ));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flotilla_storage::StorageError;
+use flotilla_storage::planted::Bug;
 use uuid::Uuid;
 
 use super::Consensus;
@@ -29,6 +30,9 @@ struct Support {
 fn next(level: u32, members: &[Support], stable_for: Duration) -> Option<Result<u32, String>> {
     let members = || members.iter().filter(|member| member.silent_for < AWAY_MAX);
     let highest = members().filter_map(|member| member.highest).max().filter(|highest| *highest > level)?;
+    if Bug::RaiseLevelEarly.is_planted() {
+        return Some(Ok(highest));
+    }
     let names = |lacks: &dyn Fn(&Support) -> bool| {
         let mut names: Vec<_> = members().filter(|member| lacks(member)).map(|member| member.name.as_str()).collect();
         names.sort_unstable();

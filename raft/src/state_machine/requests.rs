@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 
 use flotilla_storage::StorageError;
+use flotilla_storage::planted::Bug;
 use uuid::Uuid;
 
 use super::journal::{REQUESTS, envelopes};
 use super::{Reader, Requests, State, garbage, keys};
-use crate::command::{Answer, Proposal, Refusal};
+use crate::command::{Answer, Command, Proposal, Refusal};
 use crate::wire::{self, Kind};
 
 /// For how many log entries a request is remembered. This is far more than are written in the ten seconds during which
@@ -20,6 +21,9 @@ const STEP: u64 = 64;
 
 /// The largest number of rows that one step forgets. Usually it is one or two.
 const FORGET_MAX: usize = 32;
+
+/// A longer refusal, such as a list of many missing blobs, is not remembered: it might not fit into a row.
+const REFUSAL_MAX_BYTES: usize = 2048;
 
 /// How many rows one scan reads.
 const ROWS: usize = 256;
@@ -58,7 +62,8 @@ pub(super) fn remembered(state: &State<'_>, proposal: &Proposal) -> Result<Optio
     if proposal.base_index < state.requests().floor {
         return Ok(Some(Answer { revision: state.index(), result: Err(Refusal::RequestExpired) }));
     }
-    let Some(index) = state.requests().applied.get(&proposal.request_id) else { return Ok(None) };
+    let known = state.requests().applied.get(&proposal.request_id).filter(|_| !Bug::ForgetRequests.is_planted());
+    let Some(index) = known else { return Ok(None) };
     for key in REQUESTS.block(*index) {
         let Some(row) = state.raw(&key)? else { break };
         for envelope in envelopes(&row) {
@@ -73,9 +78,9 @@ pub(super) fn remembered(state: &State<'_>, proposal: &Proposal) -> Result<Optio
 
 /// Remembers the answer, and forgets requests that are older than the window.
 pub(super) fn remember(state: &mut State<'_>, proposal: &Proposal, answer: &Answer) -> Result<(), StorageError> {
-    // A refused request may be retried under the same id, for example an upload whose bytes had to be copied again.
-    if answer.result.is_ok() {
-        REQUESTS.append(state, &wire::encode(Kind::Row, &(proposal.request_id, answer))?)?;
+    let envelope = wire::encode(Kind::Row, &(proposal.request_id, answer))?;
+    if answer.result.is_ok() || (envelope.len() <= REFUSAL_MAX_BYTES && refusal_is_final(state, &proposal.command)?) {
+        REQUESTS.append(state, &envelope)?;
         let index = state.index();
         state.requests_mut().applied.insert(proposal.request_id, index);
     }
@@ -83,6 +88,14 @@ pub(super) fn remember(state: &mut State<'_>, proposal: &Proposal, answer: &Answ
         forget(state, state.index() - WINDOW)?;
     }
     Ok(())
+}
+
+/// A copy of a proposal may arrive after its sender was told that it is refused, and must not take effect then. Blobs are
+/// the exception: a late link does no harm, and an upload is retried under its id if its bytes had to be copied again.
+fn refusal_is_final(state: &State<'_>, command: &Command) -> Result<bool, StorageError> {
+    let is_of_blob =
+        matches!(command, Command::LinkBlob { .. } | Command::MountBlob { .. } | Command::TouchBlob { .. });
+    Ok(!is_of_blob && state.level()? > 4)
 }
 
 /// No request with a base index from `floor` on is forgotten, since it was applied after its base index.

@@ -785,6 +785,20 @@ fn a_refused_request_may_be_tried_again_under_its_id() {
 }
 
 #[test]
+fn from_level_5_on_a_late_copy_of_a_refused_request_has_no_effect() {
+    for (level, is_deleted) in [(4, true), (5, false)] {
+        let mut memory = Memory::default();
+        memory.one(command(&format!("level {level}")));
+        memory.one(command("put app one v1 -"));
+        let (request_id, actor) = (Uuid::from_u128(7), String::new());
+        let delete = [Proposal { request_id, base_index: 0, time_ms: 5, actor, command: command("delete-tag app v2") }];
+        assert_eq!(memory.apply(&delete)[0].result, Err(Refusal::TagUnknown));
+        memory.one(command("put app two v2 -"));
+        assert_eq!(memory.apply(&delete)[0].result.is_ok(), is_deleted, "level {level}");
+    }
+}
+
+#[test]
 fn requests_below_the_floor_are_refused_and_forgotten() {
     let mut memory = Memory { index: super::requests::WINDOW - 10, ..Memory::default() };
     let old = Proposal {
