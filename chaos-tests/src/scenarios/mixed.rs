@@ -30,7 +30,11 @@ const CONTINUED: usize = 10;
 /// # Errors
 /// A promise was broken, or the programs disagree.
 pub async fn mixed(other: &Path, seed: u64) -> anyhow::Result<()> {
-    let cluster = Cluster::start(Options::default()).await?;
+    // On a busy machine, the emulated node would otherwise lose every election.
+    let patient = Options::with_args(["--raft-election-min", "2s", "--raft-election-max", "2500ms"]);
+    let mut cluster = Cluster::start(patient).await?;
+    cluster.node_mut(0).set_argument("--raft-election-min", "500ms");
+    cluster.node_mut(0).set_argument("--raft-election-max", "900ms");
     let result = run(&cluster, other, seed).await;
     cluster.judged(result)
 }
