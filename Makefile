@@ -7,7 +7,7 @@ RELEASE := $(TARGET_DIR)/release
 timed = @echo '$(1)'; start=$$(date +%s); $(1) && echo "$$(($$(date +%s) - start)) s: $(1)"
 
 .DEFAULT_GOAL := help
-.PHONY: help dev test check tools setup fix conformance fuzz chaos bench image release pictures manifests deploy-check clean
+.PHONY: help dev test check tools setup fix conformance fuzz simulate chaos bench image release pictures manifests deploy-check clean
 # Only one cargo at a time: they share a target directory, and tests start real clusters.
 .NOTPARALLEL:
 
@@ -49,6 +49,12 @@ fuzz: ## Fuzz each parser for FUZZ_SECONDS (600). Needs a nightly compiler and c
 		cargo +nightly fuzz run --target-dir $(TARGET_DIR)/fuzz $$target -- -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -print_final_stats=1 || exit 1; \
 	done
 
+simulate: ## Run clusters in simulated time until a seed fails or you stop it (ARGS='--minutes 60')
+# Optimized, and with openraft's validation of its own state. All other crates are shared with `make test`.
+	cargo build --workspace --bin simulation --no-default-features --locked \
+		--config profile.dev.package.flotilla-raft.opt-level=1 --config profile.dev.package.validit.debug-assertions=true
+	$(TARGET_DIR)/debug/simulation search $(ARGS)
+
 CHAOS := cargo run --release --locked --package chaos-tests --
 
 chaos: ## Run all fault tests on the release build. Takes about two hours
@@ -89,6 +95,7 @@ chaos: ## Run all fault tests on the release build. Takes about two hours
 # A program with bugs must not stay where somebody could use it.
 	cargo build --release --locked --workspace --features planted-bugs
 	mv $(RELEASE)/flotilla $(TARGET_DIR)/flotilla-with-bugs
+	$(RELEASE)/simulation planted
 	cargo build --release --locked --workspace
 	$(CHAOS) planted $(TARGET_DIR)/flotilla-with-bugs
 

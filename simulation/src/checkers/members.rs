@@ -1,0 +1,113 @@
+//! How the members and the level may change (I25, I29).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Violation, broken};
+use crate::history::{Event, Events, Id, Members, names};
+
+/// What has happened before a change.
+#[derive(Default)]
+struct Before {
+    members: Members,
+    /// The revision at which each member was added, and the time.
+    added: BTreeMap<Id, (u64, u64)>,
+    applied: BTreeMap<Id, u64>,
+    /// Nodes that an operator wants to remove, or that have lost their disks.
+    leaving: BTreeSet<Id>,
+    /// Nodes that have been running since they were removed, and knew that they were members.
+    removed: BTreeSet<Id>,
+    down: BTreeSet<Id>,
+    /// For each removal: the nodes that have been down ever since it was first asked for.
+    down_during: BTreeMap<Id, BTreeSet<Id>>,
+    /// The highest level of any release that a node has run.
+    highest: BTreeMap<Id, u32>,
+    level: u32,
+}
+
+/// How long before a level is raised the leader may have checked the members: a proposal is retried for ten seconds,
+/// and a process may be frozen in between.
+const RAISE_MS: u64 = 25_000;
+
+pub(super) fn check(events: &Events) -> Result<(), Violation> {
+    let mut before = Before::default();
+    for (at_ms, event) in events {
+        match event {
+            Event::Started { node, highest } => {
+                before.down.remove(node);
+                // It may have lost what it had applied, and with it the knowledge that it was a member.
+                before.removed.remove(node);
+                before.down_during.values_mut().for_each(|down| down.retain(|other| other != node));
+                let known = before.highest.entry(*node).or_default();
+                *known = (*known).max(*highest);
+            }
+            Event::Down(node) | Event::Exited { node, .. } => drop(before.down.insert(*node)),
+            Event::Applied { node, revision, .. } => drop(before.applied.insert(*node, *revision)),
+            Event::DiskLost(node) => drop(before.leaving.insert(*node)),
+            Event::RemovalAsked(node) => {
+                before.leaving.insert(*node);
+                before.down_during.entry(*node).or_insert_with(|| before.down.clone());
+            }
+            Event::Level { level, .. } if *level > before.level => {
+                before.allows_level(*level, *at_ms)?;
+                before.level = *level;
+            }
+            Event::Members { revision, members } => {
+                let is_founding = before.members.voters.is_empty();
+                if !is_founding {
+                    before.allows(members)?;
+                }
+                for node in members.all() {
+                    if !before.members.all().contains(&node) {
+                        before.added.insert(node, (*revision, if is_founding { 0 } else { *at_ms }));
+                    }
+                }
+                let removed = (&before.members.all() - &members.all()).into_iter().filter(|node| before.has_log(node));
+                before.removed.extend(removed.collect::<Vec<_>>());
+                before.members = members.clone();
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+impl Before {
+    /// Whether the node has applied the entry that added it.
+    fn has_log(&self, node: &Id) -> bool {
+        self.added.get(node).is_some_and(|(added, _)| self.applied.get(node) >= Some(added))
+    }
+
+    fn allows(&self, next: &Members) -> Result<(), Violation> {
+        if let Some(node) = next.voters.difference(&self.members.voters).find(|node| !self.has_log(node)) {
+            return broken("I25: a new node only votes once it has the log", format!("{node} votes"));
+        }
+        if let Some(node) = self.members.all().difference(&next.all()).find(|node| !self.leaving.contains(node)) {
+            return broken("I25: no member is removed unasked", format!("{node} is removed"));
+        }
+        if let Some(node) = next.all().intersection(&self.removed).next() {
+            return broken("I12: a member that was removed does not return", format!("{node} is added again"));
+        }
+        let demoted = &self.members.voters - &next.voters;
+        if let Some(node) = demoted.difference(&self.leaving).next().filter(|_| next.voters.len() < 3) {
+            let detail = format!("{node} loses its vote, which leaves {}", names(&next.voters));
+            return broken("I25: three voters are never reduced unasked", detail);
+        }
+        for (node, down) in self.down_during.iter().filter(|(node, _)| demoted.contains(node)) {
+            if 2 * (&next.voters - down).len() <= next.voters.len() {
+                let detail = format!("{node} is removed although these are down: {}", names(down));
+                return broken("I25: no removal stops writes", detail);
+            }
+        }
+        Ok(())
+    }
+
+    fn allows_level(&self, level: u32, at_ms: u64) -> Result<(), Violation> {
+        let was_asked =
+            |node: &Id| self.added.get(node).is_some_and(|(_, added_ms)| *added_ms <= at_ms.saturating_sub(RAISE_MS));
+        let is_old = |node: &Id| self.highest.get(node).is_some_and(|highest| *highest < level);
+        match self.members.all().into_iter().find(|node| was_asked(node) && is_old(node)) {
+            Some(node) => broken("I29: a level is raised when all support it", format!("{node} lacks level {level}")),
+            None => Ok(()),
+        }
+    }
+}

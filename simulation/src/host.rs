@@ -1,0 +1,113 @@
+//! What a process sees of its machine and of the world.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+use flotilla_raft::NodeId;
+use flotilla_raft::machine::Simulated;
+use flotilla_raft::network::{Call, Carrier};
+use flotilla_storage::{Log, Metadata};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tokio::sync::oneshot;
+use uuid::Uuid;
+
+use crate::disk::Disk;
+use crate::disk::log::OpenLog;
+use crate::disk::state::OpenState;
+use crate::history::{EPOCH_MS, Event, History, Id};
+use crate::network::{Content, Message, Network, Response};
+use crate::power::Power;
+
+/// The faults of a machine that outlast its processes.
+#[derive(Default)]
+pub(crate) struct Hardware {
+    /// How far its date is ahead.
+    pub(crate) ahead_ms: AtomicI64,
+    /// By how much its clocks are too fast.
+    pub(crate) drift_percent: AtomicI64,
+    /// How much longer a sync may take.
+    pub(crate) slow_sync_ms: AtomicU64,
+}
+
+/// The surroundings of one process.
+pub(crate) struct Host {
+    /// The number of its machine.
+    pub(crate) machine: usize,
+    pub(crate) id: Id,
+    pub(crate) hardware: Arc<Hardware>,
+    pub(crate) disk: Arc<Mutex<Disk>>,
+    pub(crate) power: Power,
+    pub(crate) network: Network,
+    pub(crate) history: History,
+    pub(crate) random: Mutex<SmallRng>,
+    pub(crate) process: Uuid,
+}
+
+impl Host {
+    /// Records what the process does, unless it has lost power.
+    pub(crate) fn record(&self, event: Event) {
+        if !self.power.is_off() {
+            self.history.record(event);
+        }
+    }
+
+    pub(crate) fn send(&self, to: usize, content: Content, caller: Option<oneshot::Sender<Response>>) {
+        if self.power.step() {
+            self.network.send(Message { from: self.machine, to, content, caller });
+        }
+    }
+}
+
+/// The name of a machine, which is also its address.
+pub(crate) fn name_of(machine: usize) -> String {
+    format!("n{machine}")
+}
+
+impl Carrier for Host {
+    fn carry(&self, address: &str, node: Option<NodeId>, call: Call, body: Vec<u8>) -> BoxFuture<'_, Response> {
+        let to = address.trim_start_matches('n').parse().expect("every address is the name of a machine");
+        let (caller, answer) = oneshot::channel();
+        self.send(to, Content::Request { node, call, body }, Some(caller));
+        Box::pin(async {
+            match answer.await {
+                Ok(response) => response,
+                // Nobody tells the caller that a message was lost.
+                Err(_) => std::future::pending().await,
+            }
+        })
+    }
+}
+
+impl Simulated for Host {
+    fn now_ms(&self) -> u64 {
+        (EPOCH_MS + self.history.now_ms()).saturating_add_signed(self.hardware.ahead_ms.load(Ordering::Relaxed))
+    }
+
+    fn process(&self) -> Uuid {
+        self.process
+    }
+
+    fn wait_for_thread(&self) -> BoxFuture<'static, ()> {
+        let limit_ms = 2 + self.hardware.slow_sync_ms.load(Ordering::Relaxed) / 10;
+        match self.random.lock().random_range(0..limit_ms) {
+            0 => tokio::task::yield_now().boxed(),
+            pause_ms => tokio::time::sleep(Duration::from_millis(pause_ms)).boxed(),
+        }
+    }
+
+    fn open_log(&self) -> Arc<dyn Log> {
+        let (hardware, random) = (self.hardware.clone(), Mutex::new(SmallRng::from_rng(&mut *self.random.lock())));
+        let limit_ms = move || 5 + hardware.slow_sync_ms.load(Ordering::Relaxed);
+        let sync_time = move || Duration::from_millis(random.lock().random_range(1..limit_ms()));
+        Arc::new(OpenLog::open(self.disk.clone(), self.power.clone(), sync_time))
+    }
+
+    fn open_state(&self) -> Arc<dyn Metadata> {
+        Arc::new(OpenState::open(self.disk.clone(), self.power.clone(), self.history.clone()))
+    }
+}

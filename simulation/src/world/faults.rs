@@ -1,0 +1,259 @@
+//! Carries out the faults of a plan, as far as Flotilla promises to survive them. A fault that would go beyond that,
+//! such as the loss of a second disk before the first is replaced, waits for a while and is then left out.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use flotilla_raft::{Command, Removal, RemoveError};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use rand::seq::IteratorRandom;
+use uuid::Uuid;
+
+use super::{Machine, TWIN, World};
+use crate::disk::Disk;
+use crate::history::{Event, Id};
+use crate::network::Disturbance;
+use crate::plan::{Fault, Kind, NODES_MAX, Target};
+use crate::process::Process;
+
+/// How often a fault that has to wait is tried again, and for how long.
+const RETRY_MS: u64 = 100;
+const PATIENCE_MS: u64 = 5000;
+
+/// The members report to each other every second how far they have confirmed the log. After this long without faults,
+/// all of them can tell an older disk (invariant I11).
+const CALM_MS: u64 = 2500;
+
+/// The faults that are not over.
+#[derive(Default)]
+struct Ongoing {
+    /// Faults of hardware, with their machines.
+    hardware: Vec<(Fault, usize)>,
+    /// The one machine whose clocks may be wrong.
+    wrong_clock: Option<usize>,
+    /// When the last fault ends that keeps nodes from hearing each other.
+    disturbed_until_ms: u64,
+    /// A copy of a disk, and when it may be put back.
+    copy: Option<(Disk, u64)>,
+    /// The node that runs with an older copy of its disk.
+    restored: Option<Id>,
+}
+
+impl World {
+    /// Runs until the time at which all faults end.
+    pub(super) fn run_faults(&mut self) {
+        let mut faults = self.plan.faults.clone();
+        faults.sort_by_key(|fault| fault.at_ms);
+        let (mut coming, mut waiting, mut ongoing) = (VecDeque::from(faults), Vec::new(), Ongoing::default());
+        while self.now_ms() < self.plan.heal_at {
+            let now_ms = self.now_ms();
+            if now_ms.is_multiple_of(RETRY_MS) {
+                waiting.retain(|fault: &Fault| now_ms < fault.at_ms + PATIENCE_MS && !self.begin(*fault, &mut ongoing));
+                self.restore_copy(&mut ongoing);
+            }
+            while let Some(fault) = coming.pop_front_if(|fault| fault.at_ms <= now_ms) {
+                if !self.begin(fault, &mut ongoing) {
+                    waiting.push(fault);
+                }
+            }
+            for (fault, number) in ongoing.hardware.extract_if(.., |(fault, _)| fault.at_ms + fault.for_ms <= now_ms) {
+                self.machines.get(&number).into_iter().for_each(|machine| set_hardware(machine, fault.kind, 0));
+            }
+            self.tick();
+        }
+    }
+
+    /// Returns `false` if the fault has to wait.
+    fn begin(&mut self, fault: Fault, ongoing: &mut Ongoing) -> bool {
+        let targets: Vec<usize> = match fault.target {
+            Target::Node(number) => self.machines.contains_key(&number).then_some(number).into_iter().collect(),
+            Target::Leader => self.running().filter(|one| one.leads()).map(|one| one.host.machine).take(1).collect(),
+            Target::All => self.machines.keys().copied().filter(|number| *number != TWIN).collect(),
+        };
+        if targets.is_empty() || !self.allows(fault, &targets, ongoing) {
+            return false;
+        }
+        let named = if fault.target == Target::All { Target::All } else { Target::Node(targets[0]) };
+        let fault = Fault { at_ms: self.now_ms(), target: named, ..fault };
+        self.history.record(Event::Fault(fault));
+        let until_ms = fault.at_ms + fault.for_ms;
+        if !matches!(fault.kind, Kind::Jump | Kind::Drift | Kind::Repeat | Kind::Upgrade | Kind::OldDisk) {
+            ongoing.disturbed_until_ms = ongoing.disturbed_until_ms.max(until_ms);
+        }
+        if (Kind::Isolate..=Kind::Repeat).contains(&fault.kind) {
+            let machine = (named != Target::All).then_some(targets[0]);
+            self.network.disturb(Disturbance { kind: fault.kind, machine, amount: fault.amount, until_ms });
+            return true;
+        }
+        targets.into_iter().for_each(|number| self.hit(number, fault, ongoing));
+        true
+    }
+
+    fn allows(&self, fault: Fault, targets: &[usize], ongoing: &Ongoing) -> bool {
+        let (members, is_one) = (self.members.1.all(), targets.len() == 1);
+        match fault.kind {
+            // The others only remember in memory that a disk is an older copy.
+            Kind::Kill | Kind::Stop | Kind::Release => !self.has_old_disk(ongoing),
+            // The time of the state follows the majority of the clocks.
+            Kind::Jump | Kind::Drift => is_one && ongoing.wrong_clock.is_none_or(|number| number == targets[0]),
+            Kind::Join => !members.is_empty() && self.free_machine().is_some(),
+            Kind::Remove | Kind::ForceRemove => is_one && (&members - &self.leaving()).len() >= 3,
+            Kind::LoseDisk => is_one && self.survives_a_lost_disk(),
+            Kind::OldDisk => is_one && ongoing.copy.is_none(),
+            // A copy of an empty disk cannot be told from the original.
+            Kind::Twin => {
+                is_one && !self.machines.contains_key(&TWIN) && self.machines[&targets[0]].disk.lock().log.end() > 0
+            }
+            _ => true,
+        }
+    }
+
+    fn hit(&mut self, number: usize, fault: Fault, ongoing: &mut Ongoing) {
+        let (Some(machine), until_ms) = (self.machines.get_mut(&number), fault.at_ms + fault.for_ms) else { return };
+        let (node, process) = (machine.id(), machine.process.as_mut());
+        if matches!(fault.kind, Kind::Kill | Kind::Stop | Kind::Release | Kind::LoseDisk) {
+            machine.down_until_ms = machine.down_until_ms.max(until_ms);
+        }
+        match (fault.kind, process) {
+            (Kind::Kill, Some(process)) => process.host.power.fail_after(fault.amount.unsigned_abs()),
+            (Kind::Freeze, Some(process)) => process.frozen_until_ms = until_ms,
+            (Kind::Stop, Some(process)) => process.controls.stop.notify_one(),
+            (Kind::Release, process) => {
+                process.into_iter().for_each(|process| process.controls.stop.notify_one());
+                machine.highest = fault.amount as u32;
+            }
+            (Kind::SlowDisk | Kind::Jump | Kind::Drift, _) => {
+                set_hardware(machine, fault.kind, fault.amount);
+                ongoing.hardware.push((fault, number));
+                if fault.kind != Kind::SlowDisk {
+                    ongoing.wrong_clock = Some(number);
+                }
+            }
+            (Kind::Burst, Some(process)) => process.spawn(|_, consensus| async move {
+                let unchanged = |_| consensus.propose(Uuid::new_v4(), Command::RaiseLevel { level: 1 });
+                join_all((0..fault.amount).map(unchanged)).await;
+            }),
+            (Kind::OldDisk, _) => ongoing.copy = Some((copy_of(machine, &mut self.random), until_ms)),
+            (Kind::Twin, _) => {
+                let (disk, highest) = (Arc::new(Mutex::new(copy_of(machine, &mut self.random))), machine.highest);
+                let twin = Machine { hardware: Arc::default(), disk, highest, process: None, down_until_ms: 0 };
+                self.machines.insert(TWIN, twin);
+            }
+            (Kind::LoseDisk, _) => {
+                let empty = self.new_disk(number);
+                self.replace_disk(number, empty);
+            }
+            (Kind::Join, _) => {
+                self.free_machine().into_iter().for_each(|free| self.add_machine(free, fault.amount as u32))
+            }
+            (Kind::Drain | Kind::Remove | Kind::ForceRemove | Kind::Upgrade, _) => self.operate(fault.kind, node),
+            _ => {}
+        }
+    }
+
+    /// Runs an operator's command at any node.
+    pub(super) fn operate(&mut self, kind: Kind, node: Id) {
+        let mut random = SmallRng::from_rng(&mut self.random);
+        let Some(process): Option<&mut Process> = self.running().choose(&mut random) else { return };
+        if matches!(kind, Kind::Remove | Kind::ForceRemove) {
+            process.host.history.record(Event::RemovalAsked(node));
+        }
+        process.spawn(|host, consensus| async move {
+            let how = match kind {
+                Kind::Remove => Removal::Safe,
+                Kind::ForceRemove => Removal::Force,
+                Kind::Upgrade => return drop(consensus.upgrade().await),
+                _ => {
+                    let drain = Command::DrainNode { node: node.0, draining: true };
+                    return drop(consensus.propose(Uuid::new_v4(), drain).await);
+                }
+            };
+            if let Err(RemoveError::Refused(reason)) = consensus.remove(node.0, how).await {
+                host.record(Event::RemovalRefused { node, reason });
+            }
+        });
+    }
+
+    /// Puts the copy of a disk back, once all members know that the node had more.
+    fn restore_copy(&mut self, ongoing: &mut Ongoing) {
+        let now_ms = self.now_ms();
+        let Some((copy, _)) = ongoing.copy.as_ref().filter(|(_, at_ms)| now_ms >= *at_ms) else { return };
+        let (node, end) = (copy.id, copy.log.end());
+        let had_more = |(at_ms, event): &(u64, Event)| {
+            at_ms + CALM_MS < now_ms
+                && matches!(event, Event::Applied { node: by, revision, .. } if *by == node && *revision > end)
+        };
+        let members = self.members.1.all();
+        let steady = self.running().filter(|one| members.contains(&one.host.id) && !one.host.power.will_fail()).count();
+        let is_calm = now_ms > ongoing.disturbed_until_ms + CALM_MS && steady == members.len();
+        if is_calm
+            && members.contains(&node)
+            && self.survives_a_lost_disk()
+            && self.history.read(|all| all.iter().any(had_more))
+        {
+            let Some((copy, _)) = ongoing.copy.take() else { return };
+            self.replace_disk(node.machine(), Arc::new(Mutex::new(copy)));
+            ongoing.restored = Some(node);
+        }
+    }
+
+    fn replace_disk(&mut self, number: usize, disk: Arc<Mutex<Disk>>) {
+        self.kill(number);
+        let Some(machine) = self.machines.get_mut(&number) else { return };
+        self.lost.insert(machine.id());
+        self.history.record(Event::DiskLost(machine.id()));
+        machine.disk = disk;
+    }
+
+    fn has_old_disk(&self, ongoing: &Ongoing) -> bool {
+        self.machines.values().any(|machine| Some(machine.id()) == ongoing.restored)
+    }
+
+    /// Whether a majority of the voters would still have their disks, whichever of the pending removals succeed.
+    fn survives_a_lost_disk(&self) -> bool {
+        let members = &self.members.1;
+        (&members.voters - &self.leaving()).len() >= 3 && members.all().is_disjoint(&self.lost)
+    }
+
+    /// The nodes whose removal was asked for, and not refused.
+    fn leaving(&self) -> BTreeSet<Id> {
+        let mut leaving = Vec::new();
+        self.history.read(|events| {
+            for (_, event) in events {
+                match event {
+                    Event::RemovalAsked(node) => leaving.push(*node),
+                    Event::RemovalRefused { node, .. } => {
+                        leaving.iter().position(|other| other == node).map(|at| leaving.remove(at));
+                    }
+                    _ => {}
+                }
+            }
+        });
+        leaving.into_iter().collect()
+    }
+
+    fn free_machine(&self) -> Option<usize> {
+        (1..=NODES_MAX).find(|number| !self.machines.contains_key(number))
+    }
+}
+
+/// An amount of 0 ends the fault.
+pub(super) fn set_hardware(machine: &Machine, kind: Kind, amount: i64) {
+    let hardware = &machine.hardware;
+    if kind == Kind::SlowDisk {
+        return hardware.slow_sync_ms.store(amount.unsigned_abs(), Relaxed);
+    }
+    hardware.ahead_ms.store(if kind == Kind::Jump { amount.saturating_mul(1000) } else { 0 }, Relaxed);
+    hardware.drift_percent.store(if kind == Kind::Drift { amount } else { 0 }, Relaxed);
+}
+
+/// What a snapshot of the machine's volume contains.
+fn copy_of(machine: &Machine, random: &mut impl rand::Rng) -> Disk {
+    let mut copy = machine.disk.lock().clone();
+    copy.lose_power(random);
+    copy
+}

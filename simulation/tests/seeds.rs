@@ -1,0 +1,44 @@
+//! The seeds and scenarios that every change must pass.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+/// What the program prints, if no promise is broken.
+fn simulation(arguments: &[&str]) -> Result<String> {
+    let output = Command::new(env!("CARGO_BIN_EXE_simulation")).args(arguments).output()?;
+    let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.success(), "simulation {}:\n{said}", arguments.join(" "));
+    Ok(said)
+}
+
+#[test]
+fn fifty_seeds_keep_all_promises_and_lead_to_every_decision() -> Result<()> {
+    let said = simulation(&["search", "--from", "0", "--seeds", "50"])?;
+    let totals = said.split_once("\n50 seeds").map_or("", |(_, totals)| totals);
+    let shares = totals.lines().filter_map(|line| line.strip_suffix(" %")?.rsplit(' ').next()?.parse::<u32>().ok());
+    ensure!(shares.filter(|percent| *percent >= 5).count() == 8, "{said}");
+    Ok(())
+}
+
+#[test]
+fn a_seed_has_one_history_and_another_seed_another() -> Result<()> {
+    let history = |seed| simulation(&["run", seed, "--verbose"]);
+    let first = history("3")?;
+    ensure!(first.lines().count() > 500, "{first}");
+    ensure!(history("3")? == first, "seed 3 has two histories");
+    ensure!(history("4")? != first, "the seed has no effect");
+    Ok(())
+}
+
+#[test]
+fn scenarios_that_once_failed_keep_all_promises() -> Result<()> {
+    let mut count = 0;
+    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios"))? {
+        simulation(&["run", &file?.path().to_string_lossy()])?;
+        count += 1;
+    }
+    ensure!(count > 0, "there are no scenarios");
+    Ok(())
+}
