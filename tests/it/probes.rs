@@ -11,6 +11,7 @@ use chaos_tests::wait::until_ok;
 use futures::future::try_join_all;
 
 use crate::fixture::{SOON, each, on_cluster_with, on_own_cluster, push_small};
+use crate::problems;
 
 /// How long a node waits for a majority before it serves what it has.
 const ALONE_AFTER: Duration = Duration::from_secs(30);
@@ -92,11 +93,11 @@ async fn empty_node(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[test]
-fn a_disk_that_hangs_fails_the_liveness_probe_of_its_node_alone() -> Result<()> {
+fn a_disk_that_hangs_is_a_problem_and_fails_the_liveness_probe_of_its_node_alone() -> Result<()> {
     on_own_cluster(async |cluster| {
         let leader = cluster.leader().await?.name.clone();
-        let ill = cluster.nodes().iter().position(|node| node.name != leader).unwrap_or_default();
-        let Some(disk) = Syncs::slow(cluster.node(ill), Duration::from_secs(60))? else { return Ok(()) };
+        let ill = cluster.nodes().iter().rposition(|node| node.name != leader).unwrap_or_default();
+        let Some(disk) = Syncs::slow(cluster.node(ill), Duration::from_secs(600))? else { return Ok(()) };
         let (clients, asked) = (each(cluster), (ill + 1) % 3);
         let push = async |tag: &str| {
             let image = chaos_tests::image::Image::random(&mut rand::rng(), &[2_000]);
@@ -107,14 +108,17 @@ fn a_disk_that_hangs_fails_the_liveness_probe_of_its_node_alone() -> Result<()> 
             push("v1").await?;
             probe(&clients[ill], "/healthz", 503).await
         };
-        let reason = until_ok(SOON * 2, "the probe fails", fails).await?;
-        ensure!(reason.contains("storage hangs"), "{reason}");
-        for (number, client) in clients.iter().enumerate().filter(|(number, _)| *number != ill) {
-            probe(client, "/healthz", 200).await?;
-            ensure!(probe(client, "/readyz", 200).await? == "ready\n", "node {number}");
-        }
-        push("v2").await?;
-        drop(disk);
+        let is_alone = async || {
+            let reason = until_ok(SOON * 2, "the probe fails", fails).await?;
+            ensure!(reason.contains("storage hangs"), "{reason}");
+            for (number, client) in clients.iter().enumerate().filter(|(number, _)| *number != ill) {
+                probe(client, "/healthz", 200).await?;
+                ensure!(probe(client, "/readyz", 200).await? == "ready\n", "node {number}");
+            }
+            push("v2").await?;
+            Ok(())
+        };
+        problems::of_a_hanging_disk(cluster, &cluster.node(ill).name, disk, is_alone).await?;
         until_ok(SOON, "it goes on", async || probe(&clients[ill], "/healthz", 200).await).await?;
         probe(&clients[ill], "/readyz", 200).await.map(drop)
     })

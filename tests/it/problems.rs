@@ -8,7 +8,9 @@ use chaos_tests::client::{Client, Way, trusting_http};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::fixture::on_own_cluster;
 use chaos_tests::image::{Image, random_bytes, sha256};
+use chaos_tests::nemesis::Syncs;
 use chaos_tests::wait::until_ok;
+use futures::future::try_join_all;
 use reqwest::Method;
 
 use crate::fixture::{RUNTIME, SOON, add, each, flotilla, want};
@@ -65,6 +67,42 @@ impl Views {
         })
         .await
     }
+}
+
+/// Finds the problems of a follower whose `disk` hangs, and fixes them after `meanwhile`. It cannot be the first node.
+///
+/// This takes several seconds, so `probes.rs` calls it while it waits for such a disk anyway.
+pub(crate) async fn of_a_hanging_disk(
+    cluster: &Cluster,
+    name: &str,
+    disk: Syncs,
+    meanwhile: impl AsyncFnOnce() -> Result<()>,
+) -> Result<()> {
+    let (views, path) = (Views::of(cluster), format!("/api/v1/nodes/{name}/drain"));
+    let drain = async |method| want(&views.client, method, &path, &[], "", &[204]).await;
+    until_ok(SOON * 10, "it is 1,000 entries behind", async || {
+        // These entries change nothing, so they are the cheapest to write and to apply.
+        for _ in 0..25 {
+            try_join_all((0..50).map(|_| drain(Method::DELETE))).await?;
+        }
+        let lag = cluster.status(cluster.node(0)).await?.member(name).and_then(|member| member.lag);
+        ensure!(lag > Some(1000), "it is {lag:?} entries behind");
+        Ok(())
+    })
+    .await?;
+    // These change where blobs belong, and the node does not learn of it.
+    for method in [Method::PUT, Method::DELETE] {
+        until_ok(SOON, "the layout changes", async || drain(method.clone()).await).await?;
+    }
+    // Together, because the status takes two seconds while a disk hangs.
+    tokio::try_join!(
+        views.show(cluster, "node_behind", "log entries behind"),
+        views.show(cluster, "copies_unchecked", "is checking which blobs it should have"),
+        meanwhile(),
+    )?;
+    drop(disk);
+    views.lose(cluster, "node_behind").await?;
+    views.lose(cluster, "copies_unchecked").await
 }
 
 fn on(options: Options, test: impl AsyncFnOnce(&mut Cluster, Views) -> Result<()>) -> Result<()> {
