@@ -83,7 +83,7 @@ impl Documents {
             changed,
             policies: Arc::new(policies),
             rules: Arc::new(rules),
-            blocks: Arc::new(Blocks::new(self.in_force.blocks_at(registry, revision)?)),
+            blocks: self.in_force.blocks_at(registry, revision)?,
             signers: Arc::new(Signers::new(self.in_force.signers_at(registry, revision)?)),
         };
         if changed <= revision {

@@ -92,7 +92,7 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
     let (documents, block, wanted) = (node.documents.clone(), Block::name_for(&name), repository.clone());
     let (digests, places) = blocking_http(move || {
         let blocks = documents.blocks(&registry).map_err(|error| HttpError::unavailable(error.to_string()))?;
-        digests.extend(blocks.iter().filter(|other| other.name == block).flat_map(|same| &same.digests));
+        digests.extend(blocks.all.iter().filter(|other| other.name == block).flat_map(|same| &same.digests));
         if let (Some(repository), Reference::Tag(tag)) = (&wanted, &reference) {
             digests.extend(
                 registry

@@ -126,26 +126,34 @@ pub(crate) fn reason(text: &str) -> Result<String, String> {
 pub(crate) struct Blocks {
     pub(crate) all: Vec<Arc<Block>>,
     by_digest: HashMap<Digest, Arc<Block>>,
-    /// By the full name of their image, with its tag.
-    by_name: HashMap<String, Arc<Block>>,
+    /// Those that name a tag with its registry, by the repository in that name.
+    by_repository: HashMap<String, Vec<(ImageReference, Arc<Block>)>>,
 }
 
 impl Blocks {
     pub(crate) fn new(all: Vec<Arc<Block>>) -> Self {
         let digests = all.iter().flat_map(|block| block.digests.iter().map(|digest| (*digest, block.clone())));
-        let names = all.iter().filter(|block| has_registry(&block.image));
-        let names = names.filter_map(|block| Some((one_image(&block.image).ok()?.to_string(), block.clone())));
-        Self { by_digest: digests.collect(), by_name: names.collect(), all }
+        let mut by_repository = HashMap::<_, Vec<_>>::new();
+        for block in all.iter().filter(|block| has_registry(&block.image)) {
+            if let Ok(image @ ImageReference { digest: None, .. }) = one_image(&block.image) {
+                by_repository.entry(image.repository.to_string()).or_default().push((image, block.clone()));
+            }
+        }
+        Self { by_digest: digests.collect(), by_repository, all }
     }
 
     pub(crate) fn of_digest(&self, digest: &Digest) -> Option<&Arc<Block>> {
         self.by_digest.get(digest)
     }
 
-    /// The block of a tag of `REGISTRY/REPOSITORY`. Once the tag `is_resolved` to a digest, that decides: the tag may have moved
-    /// to a fix.
+    /// The block of a tag of `REGISTRY/REPOSITORY`, where `*` stands for any registry. Once the tag `is_resolved` to a digest,
+    /// that decides: the tag may have moved to a fix.
     pub(crate) fn of_name(&self, name: &str, tag: &Tag, is_resolved: bool) -> Option<&Arc<Block>> {
-        self.by_name.get(&format!("{name}:{tag}")).filter(|block| !is_resolved || block.digests.is_empty())
+        let (registry, repository) = name.split_once('/')?;
+        let is_named =
+            |image: &ImageReference| image.tag.as_ref() == Some(tag) && (registry == "*" || image.registry == registry);
+        let mut named = self.by_repository.get(repository)?.iter().filter(|(image, _)| is_named(image));
+        named.find(|(_, block)| !is_resolved || block.digests.is_empty()).map(|(_, block)| block)
     }
 }
 
@@ -187,5 +195,16 @@ mod tests {
             blocks.of_name("docker.io/library/a", &tag.parse().unwrap(), is_resolved).is_some()
         };
         assert!(is_denied("1", false) && !is_denied("1", true) && !is_denied("2", false));
+    }
+
+    #[test]
+    fn a_block_without_digests_is_found_beside_another_one_of_the_same_tag() {
+        let block = |name, digests| Block::parse(&Block::write_as(name, "reg.example/hub/a:1", "x", &digests)).unwrap();
+        let (unknown, known) =
+            (block("unknown", [].into()), block("known", [Digest::of(Algorithm::Sha256, b"")].into()));
+        let blocks = Blocks::new(vec![unknown.into(), known.into()]);
+        let found = |name| blocks.of_name(name, &"1".parse().unwrap(), true).map(|block| block.name.as_str());
+        assert_eq!(["reg.example/hub/a", "*/hub/a"].map(found), [Some("unknown"); 2]);
+        assert_eq!(["other.example/hub/a", "*/a"].map(found), [None; 2]);
     }
 }

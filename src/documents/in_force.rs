@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::access::AccessRules;
 use super::account::{Robot, User};
-use super::block::Block;
+use super::block::{Block, Blocks};
 use super::issuer::Issuer;
 use super::policy::Policy;
 use super::references::{Defined, References};
@@ -48,6 +48,8 @@ struct Kinds {
     blocks: OfKind<Block>,
     signers: OfKind<Signer>,
     default_settings: Arc<Settings>,
+    /// The blocks that were read last, with their index.
+    indexed_blocks: Mutex<(Versions<Block>, Arc<Blocks>)>,
 }
 
 /// What a document says, and since when.
@@ -101,13 +103,21 @@ impl InForce {
         Ok(policies.collect())
     }
 
-    pub(crate) fn blocks(&self, registry: &Registry) -> Result<Vec<Arc<Block>>, DocumentError> {
+    pub(crate) fn blocks(&self, registry: &Registry) -> Result<Arc<Blocks>, DocumentError> {
         self.blocks_at(registry, NOW)
     }
 
     /// The blocks at an applied revision.
-    pub(crate) fn blocks_at(&self, registry: &Registry, revision: u64) -> Result<Vec<Arc<Block>>, DocumentError> {
-        self.0.blocks.at(registry, revision)?.iter().map(|stored| Ok(stored.parsed.clone()?)).collect()
+    pub(crate) fn blocks_at(&self, registry: &Registry, revision: u64) -> Result<Arc<Blocks>, DocumentError> {
+        let stored = self.0.blocks.at(registry, revision)?;
+        let (indexed, blocks) = self.0.indexed_blocks.lock().clone();
+        if Arc::ptr_eq(&indexed, &stored) {
+            return Ok(blocks);
+        }
+        let all = stored.iter().map(|stored| stored.parsed.clone()).collect::<Result<_, _>>()?;
+        let blocks = Arc::new(Blocks::new(all));
+        *self.0.indexed_blocks.lock() = (stored, blocks.clone());
+        Ok(blocks)
     }
 
     pub(crate) fn signers(&self, registry: &Registry) -> Result<Vec<Arc<Signer>>, StorageError> {
@@ -167,6 +177,7 @@ impl InForce {
             blocks,
             signers,
             default_settings: _,
+            indexed_blocks: _,
         } = &*self.0;
         let all = [
             settings.reviews(registry)?,

@@ -118,8 +118,9 @@ impl Oci {
     pub(crate) fn check_not_blocked(&self, digest: &Digest) -> Result<(), HttpError> {
         let registry = self.consensus.registry();
         let Some(name) = registry.blocked_by(digest)? else { return Ok(()) };
+        // If a block cannot be read, the refusal only lacks its reason.
         let blocks = self.in_force.blocks(registry).unwrap_or_default();
-        let reason = blocks.iter().find(|block| block.name == name.name()).map_or("", |block| &block.reason);
+        let reason = blocks.all.iter().find(|block| block.name == name.name()).map_or("", |block| &block.reason);
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, format!("this image is blocked ({name}): {reason}")))
     }
 

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use super::running::RunningOnce;
 use super::stored::blobs_in;
 use super::{COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
-use crate::documents::image_reference::ImageReference;
 use crate::http::error::{Code, HttpError};
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::oci::extract::Reference;
@@ -156,16 +155,12 @@ impl Fetcher {
 
     /// A tag whose digest was unknown when it was blocked must not be fetched later.
     fn check_name_is_not_blocked(&self, cached: &Cached, tag: &Tag) -> Result<(), RemoteError> {
-        // A block that cannot be read still holds for its digests.
-        let blocks = self.0.upkeep.documents().blocks(self.0.oci.consensus.registry()).unwrap_or_default();
-        let is_this = |image: ImageReference| {
-            let is_at_upstream = image.registry == cached.upstream.registry() && image.repository == cached.remote;
-            image.tag.as_ref() == Some(tag) && (is_at_upstream || image.repository == cached.repository)
-        };
-        match blocks
-            .iter()
-            .find(|block| block.digests.is_empty() && ImageReference::parse(&block.image).is_ok_and(is_this))
-        {
+        let blocks = self.0.upkeep.documents().blocks(self.0.oci.consensus.registry());
+        let blocks = blocks
+            .map_err(|error| RemoteError::unavailable(format!("cannot check whether this tag is blocked: {error}")))?;
+        // This registry may have names that it does not know.
+        let names = [format!("{}/{}", cached.upstream.registry(), cached.remote), format!("*/{}", cached.repository)];
+        match names.iter().find_map(|name| blocks.of_name(name, tag, true)) {
             Some(block) => {
                 let message = format!("this image is blocked (block/{}): {}", block.name, block.reason);
                 Err(RemoteError::new(StatusCode::FORBIDDEN, message))
