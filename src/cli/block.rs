@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_storage::Digest;
-use reqwest::Method;
+use reqwest::header::{ETAG, HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 
-use super::api::{self, Node};
+use super::api::{self, Failure, Node};
 use super::confirm;
 use super::documents::{change, show_changes, texts};
 use super::output::{complain, counted, say};
@@ -21,6 +22,9 @@ const SEARCHED_TOGETHER: usize = 40;
 
 /// How many blocks an error lists.
 const LISTED_MAX: usize = 20;
+
+/// How often a block is read and written if others change it in between.
+const ATTEMPTS: usize = 10;
 
 /// Stop an image everywhere: no pulls, no new pods, and it is not fetched again.
 ///
@@ -65,13 +69,53 @@ fn image(text: &str) -> Result<String, String> {
     one_image(text).map(|_| bare(text).to_owned())
 }
 
+/// Writes the text that `change` makes of the current block with this name, if it returns one. Starts again if somebody else
+/// writes the block in between, whose digests would otherwise be lost. `query` is empty or begins with `?`.
+pub(super) async fn update(
+    node: &Node,
+    name: &str,
+    query: &str,
+    change: &impl Fn(Option<Block>) -> Option<String>,
+) -> Result<Option<Response>, Failure> {
+    for _ in 0..ATTEMPTS {
+        let (current, (condition, version)) = match read(node, name).await? {
+            Some((block, version)) => (Some(block), (IF_MATCH, version)),
+            None => (None, (IF_NONE_MATCH, HeaderValue::from_static("*"))),
+        };
+        let Some(text) = change(current) else { return Ok(None) };
+        let fill = |request: RequestBuilder| request.timeout(api::PATIENCE).header(condition, version).body(text);
+        let answer = node.open(Method::PUT, &format!("/api/v1/documents{query}"), fill).await;
+        let answer = answer.map_err(Failure::Temporary)?;
+        if answer.status() != StatusCode::PRECONDITION_FAILED {
+            return api::succeeded(answer).await.map(Some);
+        }
+    }
+    Err(Failure::Final(anyhow!("block/{name} was not written, because others keep changing it: run this again")))
+}
+
+/// A block and its `ETag`; `None` if it does not exist.
+async fn read(node: &Node, name: &str) -> Result<Option<(Block, HeaderValue)>, Failure> {
+    let path = format!("/api/v1/documents/block/{name}");
+    let answer = node.open(Method::GET, &path, |request| request.timeout(api::PATIENCE)).await;
+    let answer = answer.map_err(Failure::Temporary)?;
+    if answer.status() == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    let answer = api::succeeded(answer).await?;
+    let version = answer.headers().get(ETAG).cloned();
+    let version = version.with_context(|| format!("block/{name} came without an ETag")).map_err(Failure::Final)?;
+    let text = answer.text().await.map_err(|error| Failure::Temporary(error.without_url().into()))?;
+    let block = Block::parse(&text).with_context(|| format!("cannot read block/{name}")).map_err(Failure::Final)?;
+    Ok(Some((block, version)))
+}
+
 impl BlockCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(self.block())
     }
 
     async fn block(&self) -> anyhow::Result<ExitCode> {
-        let fill = |request: reqwest::RequestBuilder| request.query(&[("image", &self.image)]).timeout(api::PATIENCE);
+        let fill = |request: RequestBuilder| request.query(&[("image", &self.image)]).timeout(api::PATIENCE);
         let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
         let plan: BlockPlan = api::accepted(answer).await?.json().await?;
         self.show(&plan).await;
@@ -82,15 +126,14 @@ impl BlockCommand {
             let answer = confirm::ask("Block it?", false).await?;
             ensure!(answer.context("Nothing was blocked: add --yes to block this")?, "Nothing was blocked");
         }
-        let text = Block::write(&plan.image, &self.reason, &plan.digests);
+        let name = Block::name_for(&plan.image);
+        let merged = |current: Option<Block>| {
+            let digests = current.into_iter().flat_map(|block| block.digests).chain(plan.digests.iter().copied());
+            Some(Block::write(&plan.image, &self.reason, &digests.collect()))
+        };
         // The same text changes nothing, so it may be sent again while a leader is elected.
-        let answer = api::patiently(async || {
-            let put = self
-                .node
-                .open(Method::PUT, "/api/v1/documents", |request| request.timeout(api::PATIENCE).body(text.clone()));
-            api::succeeded(put.await.map_err(api::Failure::Temporary)?).await
-        });
-        show_changes(answer.await?).await?;
+        let answer = api::patiently(async || update(&self.node, &name, "", &merged).await).await?;
+        show_changes(answer.expect("there is always a text to write")).await?;
         if let Some(reason) = plan.incomplete {
             bail!("the block is in force, but incomplete: {reason}");
         }

@@ -1,18 +1,21 @@
 //! `flotilla block`: no node that has confirmed it serves or admits the image, under any name, and it is kept as evidence.
 
 use std::cell::Cell;
+use std::thread;
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options, binary};
-use chaos_tests::image::Image;
+use chaos_tests::image::{Image, sha256};
 use chaos_tests::signing::Key;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
 
-use crate::fixture::{SOON, add, command, each, flotilla, is_error, on_cluster_with, push_index, push_small, succeeds};
-use crate::stand_in::{on_registries, on_registries_with, status};
+use crate::fixture::{
+    RUNTIME, SOON, add, command, each, flotilla, is_error, on_cluster_with, push_index, push_small, succeeds,
+};
+use crate::stand_in::{Proxy, on_registries, on_registries_with, status};
 use crate::upstreams::settings;
 
 const NAMES: &str = "registry_names: [reg.example]\n";
@@ -199,6 +202,36 @@ fn a_blocked_image_is_kept_as_evidence_and_is_blocked_after_a_restore() -> Resul
         block(restored, "team/app:live").await?;
         succeeds(restored, &["import", &archive]).await?;
         is_blocked(&client, &format!("/v2/team/app/manifests/{}", first.digest)).await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_block_keeps_the_digests_that_others_add_while_it_is_written() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let (image, _) = push_small(cluster, "app", "v1").await?;
+        let (client, proxy) = (cluster.client(), Proxy::start(&cluster.node(0).url)?);
+        let (name, others) = (format!("app-v1-{}", &sha256(b"app:v1")[7..15]), [sha256(b"a"), sha256(b"b")]);
+        // Just before the first write arrives, somebody creates the block. Before the second, somebody changes it.
+        let text = |count| {
+            format!("{{kind: block, name: {name}, image: 'app:v1', reason: x, digests: {:?}}}", &others[..count])
+        };
+        let mut texts = [1, 2].map(text).into_iter();
+        proxy.now(move |request| {
+            let text = if request.method().as_str() == "PUT" { texts.next()? } else { return None };
+            // This thread belongs to the runtime of the proxy.
+            let applied = thread::scope(|scope| scope.spawn(|| RUNTIME.block_on(client.apply(&text))).join());
+            if matches!(applied, Ok(Ok(_))) { None } else { status(400) }
+        });
+        let arguments = ["block", "app:v1", "--reason", "CVE-1", "--yes", "--url", &proxy.url];
+        let (done, said) = flotilla(&arguments).await?;
+        ensure!(done, "{said}");
+        let stored = cluster.client().get(&format!("/api/v1/documents/block/{name}")).await?.expect(&[200])?.text();
+        ensure!(others.iter().chain([&image.digest]).all(|digest| stored.contains(digest)), "{stored}");
+
+        proxy.now(|request| status(412).filter(|_| request.method().as_str() == "PUT"));
+        let (done, said) = flotilla(&arguments).await?;
+        ensure!(!done && said.contains("others keep changing it"), "{said}");
         Ok(())
     })
 }

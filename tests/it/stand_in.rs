@@ -28,18 +28,24 @@ struct Shared {
     rule: Arc<Mutex<Rule>>,
 }
 
-async fn forward(shared: Data<Shared>, request: HttpRequest) -> HttpResponse {
+async fn forward(shared: Data<Shared>, request: HttpRequest, body: web::Bytes) -> HttpResponse {
     let own = (shared.rule.lock())(&request);
     if let Some(own) = own {
         return own;
     }
     let method = reqwest::Method::from_bytes(request.method().as_str().as_bytes()).expect("a method");
     let url = format!("{}{}", shared.target, request.uri());
-    let Ok(answer) = shared.http.request(method, url).send().await else { return HttpResponse::BadGateway().finish() };
+    let mut forwarded = shared.http.request(method, url).body(body);
+    for name in ["if-match", "if-none-match"] {
+        if let Some(value) = request.headers().get(name) {
+            forwarded = forwarded.header(name, value.as_bytes());
+        }
+    }
+    let Ok(answer) = forwarded.send().await else { return HttpResponse::BadGateway().finish() };
     let mut response = HttpResponse::build(answer.status().as_u16().try_into().expect("a status"));
     // Before version 1.1 of the specification, nobody had to send the digest.
     let digest = if request.path().starts_with("/v2/old/") { None } else { Some("docker-content-digest") };
-    for name in ["content-type", "link"].into_iter().chain(digest) {
+    for name in ["content-type", "etag", "link"].into_iter().chain(digest) {
         if let Some(value) = answer.headers().get(name) {
             response.insert_header((name, value.as_bytes()));
         }

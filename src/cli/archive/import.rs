@@ -21,7 +21,7 @@ use flotilla_storage::Digest;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
-use reqwest::header::{CONTENT_TYPE, ETAG, HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
+use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
 use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
@@ -32,6 +32,7 @@ use super::store::Archive;
 use crate::api::images::ImageManifest;
 use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, GaveUp};
+use crate::cli::block;
 use crate::cli::output::{complain, counted, say};
 use crate::documents::block::Block;
 use crate::documents::split;
@@ -480,21 +481,10 @@ impl Import {
 
     /// Creates a block, or adds its digests to the one with its name. Returns whether that changed anything.
     async fn apply_block(&self, name: &str, digests: &[Digest], text: String) -> anyhow::Result<bool> {
-        let path = format!("/api/v1/documents/block/{name}");
-        let here = self.node.open(Method::GET, &path, |request| request.timeout(api::PATIENCE)).await?;
-        // Otherwise, this could undo a block that somebody writes in the meantime.
-        let (condition, version) = match here.headers().get(ETAG) {
-            Some(version) => (IF_MATCH, version.clone()),
-            None => (IF_NONE_MATCH, HeaderValue::from_static("*")),
-        };
-        let text = match here.status() {
-            StatusCode::NOT_FOUND => Some(text),
-            _ => Block::parse(&api::accepted(here).await?.text().await?)?.widened(digests),
-        };
-        let Some(text) = text else { return Ok(false) };
-        let put = |request: RequestBuilder| request.header(condition, version).body(text);
-        self.node.send(Method::PUT, "/api/v1/documents?restore=true", put).await?;
-        Ok(true)
+        let merged =
+            |current: Option<Block>| current.map_or_else(|| Some(text.clone()), |block| block.widened(digests));
+        let answer = block::update(&self.node, name, "?restore=true", &merged).await;
+        Ok(answer.map_err(Failure::into_error)?.is_some())
     }
 
     /// Applies the documents in the archive, or says that there are some.
