@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::RepositoryName;
-use flotilla_storage::Digest;
+use flotilla_raft::{Registry, RepositoryName};
+use flotilla_storage::{Digest, StorageError};
 
 use super::Running;
 use crate::documents::image_reference::ImageReference;
@@ -14,6 +14,8 @@ use crate::oci::platform::{Platform, images_for};
 
 /// The lack of an image that cannot be pulled, even if it is here.
 pub(super) const BLOCKED: &str = "it is blocked";
+
+const NO_LAYER: &str = "a layer is missing";
 
 /// What this registry has of an image.
 #[derive(Default)]
@@ -86,16 +88,35 @@ impl Running {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Option<&'static str>, HttpError> {
-        let registry = self.oci.consensus.registry();
-        if registry.blocked_by(digest)?.is_some() {
-            return Ok(Some(BLOCKED));
-        }
-        let Some(record) = registry.manifest(repository, digest)? else { return Ok(Some("a manifest is missing")) };
-        for blob in &record.blobs {
-            if registry.link(repository, blob)?.is_none() || !self.oci.blobs.is_available(blob).await? {
-                return Ok(Some("a layer is missing"));
+        let (registry, repository, digest) = (self.oci.consensus.registry().clone(), repository.clone(), *digest);
+        // Each row is read quickly, but a report reads those of all layers of all images, and would not yield in between.
+        let blobs = match blocking_http(move || linked_blobs(&registry, &repository, &digest)).await? {
+            Ok(blobs) => blobs,
+            Err(lack) => return Ok(Some(lack)),
+        };
+        for blob in &blobs {
+            if !self.oci.blobs.is_available(blob).await? {
+                return Ok(Some(NO_LAYER));
             }
         }
         Ok(None)
     }
+}
+
+/// The blobs of a manifest if its repository has all of them, or else what is lacking. Blocks.
+fn linked_blobs(
+    registry: &Registry,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<Result<Vec<Digest>, &'static str>, StorageError> {
+    if registry.blocked_by(digest)?.is_some() {
+        return Ok(Err(BLOCKED));
+    }
+    let Some(record) = registry.manifest(repository, digest)? else { return Ok(Err("a manifest is missing")) };
+    for blob in &record.blobs {
+        if registry.link(repository, blob)?.is_none() {
+            return Ok(Err(NO_LAYER));
+        }
+    }
+    Ok(Ok(record.blobs))
 }
