@@ -133,9 +133,10 @@ impl Lookups {
             self.has_fetched.store(true, Ordering::Relaxed);
             self.wait(async {
                 let fetched = self.fetcher.fetch_signatures(repository, subject).await;
-                // Another node may have stored them.
-                let _ = self.oci.consensus.read_barrier().await;
-                fetched.map_err(|error| error.to_string())
+                // Another node may have stored them, so without the barrier it is unknown whether there are any.
+                let caught_up = self.oci.consensus.read_barrier().await;
+                fetched.map_err(|error| error.to_string())?;
+                caught_up.map_err(|error| error.to_string())
             })
         };
         self.asked.lock().entry((repository.clone(), subject)).or_insert_with(fetch).clone()

@@ -191,9 +191,13 @@ impl Fetcher {
         let consensus = &self.0.oci.consensus;
         self.keep_manifest(cached, &reference.to_string()).await?;
         // Another node may have stored it.
-        let _ = consensus.read_barrier().await;
+        let caught_up = consensus.read_barrier().await;
         let digest = match reference {
-            Reference::Tag(tag) => consensus.registry().tag(&cached.repository, tag)?.map(|record| record.digest),
+            Reference::Tag(tag) => {
+                // Otherwise, an earlier version of the tag would count as the one that was just fetched.
+                caught_up.map_err(|error| RemoteError::unavailable(format!("cannot read the tag {tag}: {error}")))?;
+                consensus.registry().tag(&cached.repository, tag)?.map(|record| record.digest)
+            }
             Reference::Digest(digest) => Some(*digest),
         };
         let record = digest.map(|digest| consensus.registry().manifest(&cached.repository, &digest)).transpose()?;
