@@ -25,6 +25,9 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for a peer to look through all its files.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a peer may take to begin its response if it has to ask an upstream first.
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A peer is given up if no byte of a body is transferred within this time.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -202,27 +205,54 @@ impl PeerClient {
         answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
     }
 
-    /// Reads a JSON document from the peer.
-    pub(crate) async fn read<T: DeserializeOwned>(&self, peer: &Member, path: &str) -> Result<T, PeerError> {
-        self.read_slowly(peer, path, CONTROL_TIMEOUT).await
+    /// The records in the peer's audit log that match the query of a client.
+    pub(crate) async fn audit<T: DeserializeOwned>(&self, peer: &Member, query: &str) -> Result<T, PeerError> {
+        self.read(peer, &format!("/audit?{query}"), CONTROL_TIMEOUT).await
     }
 
-    /// Reads a JSON document that the peer may first have to fetch.
-    pub(crate) async fn read_slowly<T: DeserializeOwned>(
+    /// The problems and tasks of the peer. Releases before 0.13 answer 404.
+    pub(crate) async fn health<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
+        self.read(peer, "/health", limit).await
+    }
+
+    /// What the peer reports about its last hour.
+    pub(crate) async fn report<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
+        self.read(peer, "/report", limit).await
+    }
+
+    /// Makes the peer fetch a manifest from the upstream of a repository.
+    pub(crate) async fn upstream_manifest<T: DeserializeOwned>(
         &self,
         peer: &Member,
-        path: &str,
-        limit: Duration,
+        repository: &RepositoryName,
+        reference: &str,
     ) -> Result<T, PeerError> {
-        let request = self.control.get(self.url(peer, format_args!("{path}"))).timeout(limit);
-        let answer = self.send(peer, request).await?;
-        answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
+        self.read(peer, &format!("/upstream/manifests/{reference}?repository={repository}"), UPSTREAM_TIMEOUT).await
     }
 
-    /// Reads a body of any length. A response with any status is returned, unless another node has the address now.
-    pub(crate) async fn stream(&self, peer: &Member, path: &str) -> Result<Response, PeerError> {
-        let request = self.stream.get(self.url(peer, format_args!("{path}")));
-        Self::any_status(peer, request).await
+    /// Makes the peer list the referrers of `subject` at the upstream; without one, the tags. Releases before 0.13 answer 404.
+    pub(crate) async fn upstream_list<T: DeserializeOwned>(
+        &self,
+        peer: &Member,
+        repository: &RepositoryName,
+        subject: Option<Digest>,
+    ) -> Result<T, PeerError> {
+        let list = subject.map_or("tags".to_owned(), |subject| format!("referrers/{subject}"));
+        self.read(peer, &format!("/upstream/{list}?repository={repository}"), UPSTREAM_TIMEOUT).await
+    }
+
+    /// Reads a blob from `offset` on, while the peer fetches it from the upstream. A response with any status is returned,
+    /// unless another node has the address now.
+    pub(crate) async fn upstream_blob(
+        &self,
+        peer: &Member,
+        repository: &RepositoryName,
+        digest: &Digest,
+        offset: u64,
+    ) -> Result<Response, PeerError> {
+        let url = self.url(peer, format_args!("/upstream/blobs/{digest}?repository={repository}&offset={offset}"));
+        let answer = timeout(UPSTREAM_TIMEOUT, Self::any_status(peer, self.stream.get(url))).await;
+        answer.unwrap_or(Err(PeerError::Stalled { node: peer.id }))
     }
 
     /// Whether the peer still has the upload session `upload`.
@@ -250,6 +280,12 @@ impl PeerClient {
             request = request.body(body);
         }
         Self::any_status(owner, request).await
+    }
+
+    async fn read<T: DeserializeOwned>(&self, peer: &Member, path: &str, limit: Duration) -> Result<T, PeerError> {
+        let request = self.control.get(self.url(peer, format_args!("{path}"))).timeout(limit);
+        let answer = self.send(peer, request).await?;
+        answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
     }
 
     async fn any_status(peer: &Member, request: RequestBuilder) -> Result<Response, PeerError> {

@@ -101,7 +101,7 @@ impl Fetcher {
         };
         let (fetcher, of, before) = (self.clone(), cached.clone(), known.clone());
         let read =
-            lists.read.start(cached, &path(subject), async move { Ok(fetcher.refresh(&of, subject, before).await) });
+            lists.read.start(cached, &name(subject), async move { Ok(fetcher.refresh(&of, subject, before).await) });
         let limit = if known.is_some() { COMPARED_WITHIN } else { BEGINS_WITHIN };
         let read = tokio::time::timeout(limit, read).await.unwrap_or_else(|_| Err(cached.late()));
         read.unwrap_or_else(|error| {
@@ -136,11 +136,10 @@ impl Fetcher {
     async fn list_at_any_node(&self, cached: &Cached, subject: Option<Digest>) -> UpstreamList {
         let own = self.list_at_upstream(cached, subject).await;
         if own.is_of_node() {
-            let path = format!("/upstream/{}?repository={}", path(subject), cached.repository);
-            for peer in self.nodes_for(Digest::of(Algorithm::Sha256, path.as_bytes()).as_bytes()).into_iter().flatten()
-            {
-                // Releases before 0.13 do not have this route.
-                if let Ok(list) = self.through::<UpstreamList>(&peer, &path).await
+            let order = Digest::of(Algorithm::Sha256, format!("{}:{}", cached.repository, name(subject)).as_bytes());
+            for peer in self.nodes_for(order.as_bytes()).into_iter().flatten() {
+                let answer = self.0.oci.blobs.peers().upstream_list::<UpstreamList>(&peer, &cached.repository, subject);
+                if let Ok(list) = self.through(&peer, answer).await
                     && !list.is_of_node()
                 {
                     return list;
@@ -177,6 +176,7 @@ impl Fetcher {
     }
 }
 
-fn path(subject: Option<Digest>) -> String {
+/// Tells the lists of a repository apart.
+fn name(subject: Option<Digest>) -> String {
     subject.map_or("tags".to_owned(), |subject| format!("referrers/{subject}"))
 }

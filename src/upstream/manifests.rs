@@ -216,12 +216,15 @@ impl Fetcher {
             Reference::Digest(digest) => *digest,
             Reference::Tag(_) => Digest::of(Algorithm::Sha256, format!("{}:{reference}", cached.repository).as_bytes()),
         };
-        let path = format!("/upstream/manifests/{reference}?repository={}", cached.repository);
+        let (peers, text) = (self.0.oci.blobs.peers(), reference.to_string());
         let mut found = Err(RemoteError::unavailable("no node can fetch it"));
         for node in self.nodes_for(order.as_bytes()) {
             found = match &node {
                 None => self.fetch_once(cached, reference).await,
-                Some(peer) => self.through(peer, &path).await.unwrap_or_else(Err),
+                Some(peer) => {
+                    let answer = peers.upstream_manifest(peer, &cached.repository, &text);
+                    self.through(peer, answer).await.unwrap_or_else(Err)
+                }
             };
             match &found {
                 Ok(Fetched { is_of_node: false, .. }) => break,

@@ -29,13 +29,13 @@ use actix_web::http::StatusCode;
 use flotilla_raft::{Member, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 
 use crate::blobs::placement;
 use crate::documents::in_force::Upstreams;
 use crate::documents::upstreams::Upstream;
 use crate::http::error::{Code, HttpError};
 use crate::oci::Oci;
+use crate::peer_client::PeerError;
 use crate::remote::{Metrics, Observed, RemoteClient, RemoteError, RemoteRepository};
 use crate::upkeep::Upkeep;
 use attestations::Attestations;
@@ -60,9 +60,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// How often to check that a node for which this one waits still answers.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// How long another node may take to begin its response, because it may have to ask the upstream first.
-const PEER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Prefix of the actor that stores fetched images.
 const UPSTREAM_ACTOR: &str = "upstream:";
@@ -201,9 +198,12 @@ impl Fetcher {
         Ok(RemoteRepository { client: self.client()?, upstream: &cached.upstream, name: &cached.remote, manifest_max })
     }
 
-    /// Has another node ask the upstream.
-    async fn through<T: DeserializeOwned>(&self, peer: &Member, path: &str) -> Result<T, RemoteError> {
-        let answer = self.0.oci.blobs.peers().read_slowly(peer, path, PEER_TIMEOUT);
+    /// Waits for the answer of another node that asks the upstream.
+    async fn through<T>(
+        &self,
+        peer: &Member,
+        answer: impl Future<Output = Result<T, PeerError>>,
+    ) -> Result<T, RemoteError> {
         let answer = self.while_reachable(Some(peer), answer).await;
         answer
             .map_err(|error| RemoteError::of_node(error.to_string()))?

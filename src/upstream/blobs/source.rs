@@ -11,7 +11,6 @@ use reqwest::Response;
 
 use super::{BlobDownload, Interrupted};
 use crate::remote::{Fault, RemoteError};
-use crate::upstream::PEER_TIMEOUT;
 use crate::upstream::serve::{PASSED_ON_HEADER, SIZE_HEADER};
 
 /// The bytes of a blob from some offset on, and its whole size.
@@ -64,10 +63,8 @@ impl BlobDownload {
 
     async fn ask_peer(&self, peer: &Member, offset: u64) -> Result<Incoming, Interrupted> {
         let Self { fetcher, cached, digest, .. } = self;
-        let path = format!("/upstream/blobs/{digest}?repository={}&offset={offset}", cached.repository);
-        let answer = fetcher.while_reachable(Some(peer), fetcher.0.oci.blobs.peers().stream(peer, &path));
-        let answer = tokio::time::timeout(PEER_TIMEOUT, answer).await;
-        let answer = answer.map_err(|_| RemoteError::unavailable("another node does not answer"))?;
+        let answer = fetcher.0.oci.blobs.peers().upstream_blob(peer, &cached.repository, digest, offset);
+        let answer = fetcher.while_reachable(Some(peer), answer).await;
         let answer: Response = answer?.map_err(|error| RemoteError::unavailable(error.to_string()))?;
         let size = answer.headers().get(SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
         match size {
