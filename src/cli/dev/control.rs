@@ -13,7 +13,7 @@ use tokio::net::{UnixListener, UnixStream};
 use super::action::{NodeAction, command};
 use super::fleet::{Fleet, READY_WITHIN};
 use super::home;
-use super::process::Node;
+use super::process::LocalNode;
 use crate::cli::output::{complain, say};
 use crate::timestamp::duration;
 
@@ -116,7 +116,7 @@ async fn perform(fleet: &Fleet, request: &ControlRequest) -> anyhow::Result<Stri
     }
 }
 
-async fn act(fleet: &Fleet, node: &Arc<Node>, request: &ControlRequest) -> anyhow::Result<String> {
+async fn act(fleet: &Fleet, node: &Arc<LocalNode>, request: &ControlRequest) -> anyhow::Result<String> {
     let again = |action| match request.undo_after_ms {
         Some(after_ms) => format!("It will be running again in {}.", shown(after_ms)),
         None => {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::action::{self, NodeAction};
 use super::home::{DescribedNode, Description, Home};
-use super::process::{Node, is_free};
+use super::process::{LocalNode, is_free};
 use crate::api::status::ClusterStatus;
 use crate::cli;
 use crate::cli::output::{complain, say};
@@ -26,7 +26,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 /// All nodes of the cluster, running or not.
 pub(super) struct Fleet {
     pub(super) home: Home,
-    pub(super) nodes: Vec<Arc<Node>>,
+    pub(super) nodes: Vec<Arc<LocalNode>>,
     pub(super) http: reqwest::Client,
     binary: PathBuf,
     /// Whether clients must log in.
@@ -37,8 +37,8 @@ pub(super) struct Fleet {
 
 impl Fleet {
     pub(super) fn new(home: Home, auth: bool) -> anyhow::Result<Self> {
-        let nodes = (0..home.shape.nodes).map(|index| Arc::new(Node::new(&home.dir, home.shape.port, index)));
-        let nodes: Vec<Arc<Node>> = nodes.collect();
+        let nodes = (0..home.shape.nodes).map(|index| Arc::new(LocalNode::new(&home.dir, home.shape.port, index)));
+        let nodes: Vec<Arc<LocalNode>> = nodes.collect();
         let http = reqwest::Client::builder()
             .no_proxy()
             .connect_timeout(Duration::from_secs(1))
@@ -49,7 +49,7 @@ impl Fleet {
         Ok(Self { home, nodes, http, binary, auth, ids: Mutex::default() })
     }
 
-    pub(super) fn node(&self, name: &str) -> anyhow::Result<&Arc<Node>> {
+    pub(super) fn node(&self, name: &str) -> anyhow::Result<&Arc<LocalNode>> {
         let names = || self.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
         self.nodes
             .iter()
@@ -68,7 +68,7 @@ impl Fleet {
     }
 
     /// Starts a stopped node and waits until it is ready, for at most `within`.
-    pub(super) async fn start(&self, node: &Arc<Node>, within: Duration) -> anyhow::Result<String> {
+    pub(super) async fn start(&self, node: &Arc<LocalNode>, within: Duration) -> anyhow::Result<String> {
         if let Some(pid) = node.pid() {
             bail!("{} is already running (pid {pid})", node.name);
         }
@@ -92,7 +92,7 @@ impl Fleet {
         ))
     }
 
-    fn spawn(&self, node: &Arc<Node>) -> anyhow::Result<()> {
+    fn spawn(&self, node: &Arc<LocalNode>) -> anyhow::Result<()> {
         let peers: Vec<String> = self.nodes.iter().map(|node| node.peer.to_string()).collect();
         node.spawn(&self.binary, &peers, &self.home.secret_file(), self.auth)
             .with_context(|| format!("cannot start {}", node.name))?;
@@ -113,7 +113,7 @@ impl Fleet {
 
     /// Waits until every node is ready and all are members of one cluster.
     pub(super) async fn wait_until_formed(&self, deadline: Instant) -> anyhow::Result<()> {
-        let mut waiting: Vec<&Arc<Node>> = self.nodes.iter().collect();
+        let mut waiting: Vec<&Arc<LocalNode>> = self.nodes.iter().collect();
         loop {
             let mut still = Vec::new();
             for node in waiting {
@@ -134,7 +134,7 @@ impl Fleet {
         }
     }
 
-    async fn is_ready(&self, node: &Node) -> anyhow::Result<bool> {
+    async fn is_ready(&self, node: &LocalNode) -> anyhow::Result<bool> {
         if let Some(end) = node.end() {
             bail!("{} exited ({end}). The last lines of its log:\n{}", node.name, node.log_tail());
         }
@@ -200,7 +200,7 @@ impl Fleet {
     /// Stops the leader last, so that stopping the others does not cause an election.
     pub(super) async fn stop_all(&self) {
         let leader = self.status().await.and_then(|status| status.leader).map(|leader| leader.name);
-        let mut order: Vec<&Arc<Node>> = self.nodes.iter().filter(|node| node.pid().is_some()).collect();
+        let mut order: Vec<&Arc<LocalNode>> = self.nodes.iter().filter(|node| node.pid().is_some()).collect();
         order.sort_by_key(|node| Some(&node.name) == leader.as_ref());
         for node in order {
             match node.stop().await {

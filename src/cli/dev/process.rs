@@ -25,7 +25,7 @@ const LOG_TAIL_LINES: usize = 15;
 const LOG_TAIL_BYTES: u64 = 16 * 1024;
 
 /// One node, running or not.
-pub(super) struct Node {
+pub(super) struct LocalNode {
     pub(super) name: String,
     pub(super) url: String,
     pub(super) client: SocketAddr,
@@ -44,7 +44,7 @@ enum Process {
     Ended(String),
 }
 
-impl Node {
+impl LocalNode {
     pub(super) fn new(dir: &Path, first_port: u16, index: u16) -> Self {
         let name = format!("n{}", index + 1);
         let client = SocketAddr::from((Ipv4Addr::LOCALHOST, first_port + index));
