@@ -1,15 +1,15 @@
 //! The client for calls to other nodes. `peer_api/routes.rs` lists them. Raft has a client of its own.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft::network::{Dialer, TO_HEADER, peer_url};
 use flotilla_raft::{Member, NodeId, RepositoryName};
 use flotilla_storage::Digest;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt as _};
 use reqwest::header::{CONTENT_LENGTH, HeaderMap, RANGE};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
@@ -56,6 +56,12 @@ pub(crate) enum PeerError {
     Stalled {
         /// The peer.
         node: NodeId,
+    },
+    /// This node could not read the bytes that it was sending. The peer is not at fault.
+    #[error("cannot read it on this node: {reason}")]
+    Unreadable {
+        /// The error of the read.
+        reason: String,
     },
     /// The peer responded with an unexpected status.
     #[error("node {node:012x} responded with {status}")]
@@ -141,7 +147,15 @@ impl PeerClient {
         S: Stream<Item = std::io::Result<Bytes>> + Send + 'static,
     {
         let request = self.stream.put(self.blob_url(peer, digest)).header(CONTENT_LENGTH, size);
-        promised_by(peer, self.send_watched(peer, request, body, STALL_TIMEOUT, sync_timeout(size)).await?)
+        // reqwest reports an error of the body like a broken connection.
+        let unread = Arc::new(OnceLock::new());
+        let seen = Arc::clone(&unread);
+        let body = body.inspect_err(move |error| drop(seen.set(error.to_string())));
+        let answer = self.send_watched(peer, request, body, STALL_TIMEOUT, sync_timeout(size)).await;
+        match unread.get() {
+            Some(reason) => Err(PeerError::Unreadable { reason: reason.clone() }),
+            None => promised_by(peer, answer?),
+        }
     }
 
     /// Appends to the peer's copy of an upload at `offset`. Returns the new length of the copy.

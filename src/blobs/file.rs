@@ -103,7 +103,7 @@ pub(crate) fn local_file(
 ) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     let opened = async move {
         let opened = FileReader::open(disk, digest, range).await.map_err(io::Error::other)?;
-        let (reader, first) = opened.ok_or(io::Error::from(io::ErrorKind::NotFound))?;
+        let (reader, first) = opened.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "its file is missing"))?;
         Ok::<_, io::Error>(reader.after(first))
     };
     stream::once(opened).try_flatten()

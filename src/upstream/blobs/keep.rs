@@ -78,6 +78,9 @@ impl BlobDownload {
             if self.is_stored_by(peer).await? {
                 return Ok(());
             }
+            if peer.is_some() {
+                self.log_takeover();
+            }
             let file = file.ok_or_else(|| RemoteError::unavailable("the blob did not arrive"))?;
             let read = blocking(move || {
                 let mut body = vec![0; usize::try_from(size).unwrap_or_default()];
@@ -99,7 +102,16 @@ impl BlobDownload {
         let replication = match own {
             Some(own) => own,
             None if self.is_stored_by(peer).await? => return Ok(()),
-            None => replication(),
+            None => {
+                // Pin first, then look: the file is collected if a quota refused the blob, or if it was evicted meanwhile.
+                let (replication, disk) = (replication(), oci.blobs.disk().clone());
+                if blocking(move || disk.size(&digest)).await??.is_none() {
+                    tracing::debug!(repository = %cached.repository, %digest, "a fetched blob was not kept");
+                    return Ok(());
+                }
+                self.log_takeover();
+                replication
+            }
         };
         replication.commit(|body| self.link(size, body)).await?.result.map(drop).map_err(refused)
     }
@@ -122,8 +134,12 @@ impl BlobDownload {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        tracing::info!(repository = %cached.repository, %digest, "storing a blob in place of the node that fetched it");
         Ok(false)
+    }
+
+    fn log_takeover(&self) {
+        let Self { cached, digest, .. } = self;
+        tracing::info!(repository = %cached.repository, %digest, "storing a blob in place of the node that fetched it");
     }
 
     async fn link(&self, size: u64, body: Body) -> Result<Answer, HttpError> {
