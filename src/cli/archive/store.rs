@@ -2,6 +2,7 @@
 //! one index for each export.
 
 use std::collections::{HashMap, HashSet};
+use std::ffi::OsString;
 use std::fmt;
 use std::path::Path as FilePath;
 use std::sync::Arc;
@@ -84,7 +85,7 @@ impl Archive {
                 let open = |settings: AmazonS3Builder| -> anyhow::Result<Arc<dyn ObjectStore>> {
                     Ok(Arc::new(PrefixStore::new(settings.build()?, prefix.clone())))
                 };
-                let settings = bucket_settings(bucket)?;
+                let settings = bucket_settings(bucket, std::env::vars_os())?;
                 let writer =
                     settings.clone().with_retry(RetryConfig { retry_timeout: REQUEST_MAX, ..Default::default() });
                 let checksum_writer = writer.clone().with_checksum_algorithm(Checksum::SHA256);
@@ -365,9 +366,12 @@ fn plain(error: object_store::Error) -> anyhow::Error {
     anyhow!("{error}")
 }
 
-fn bucket_settings(bucket: &str) -> anyhow::Result<AmazonS3Builder> {
+fn bucket_settings(
+    bucket: &str,
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+) -> anyhow::Result<AmazonS3Builder> {
     let mut settings = AmazonS3Builder::from_env();
-    for (name, value) in std::env::vars_os() {
+    for (name, value) in variables {
         let (Some(name), Some(value)) = (name.to_str().filter(|name| name.starts_with("AWS_")), value.to_str()) else {
             continue;
         };
@@ -418,5 +422,15 @@ mod tests {
             assert!(part >= PART_BYTES && blob_bytes.div_ceil(part) <= 10_000, "{blob_bytes}: parts of {part}");
         }
         assert_eq!(part_bytes(64 * GIB) as u64, PART_BYTES);
+    }
+
+    #[test]
+    fn a_line_break_in_a_variable_is_refused_unless_it_is_at_the_end() {
+        for name in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_REGION"] {
+            let with = |value: &str| bucket_settings("backup", [(name.into(), value.into())]);
+            assert_eq!(with("a\nb").unwrap_err().to_string(), format!("{name} has more than one line: set it again"));
+            let key = name.to_lowercase().parse().unwrap();
+            assert_eq!(with("a\r\n").unwrap().get_config_value(&key).as_deref(), Some("a"));
+        }
     }
 }
