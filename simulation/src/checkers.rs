@@ -20,6 +20,8 @@ pub(crate) struct Violation {
     pub(crate) rule: String,
     /// What happened.
     pub(crate) detail: String,
+    /// When it showed.
+    pub(crate) at_ms: u64,
 }
 
 /// The first promise that is broken. Causes are checked before their effects.
@@ -30,8 +32,8 @@ pub(crate) fn check(events: &Events) -> Result<(), Violation> {
     requests::check(events)
 }
 
-fn broken(rule: &str, detail: String) -> Result<(), Violation> {
-    Err(Violation { rule: rule.into(), detail })
+fn broken(at_ms: u64, rule: &str, detail: String) -> Result<(), Violation> {
+    Err(Violation { rule: rule.into(), detail, at_ms })
 }
 
 fn healing(events: &Events) -> Result<(), Violation> {
@@ -42,12 +44,16 @@ fn healing(events: &Events) -> Result<(), Violation> {
             (Event::Answered { reply: Reply::Done { .. }, .. }, Some(since_ms)) => {
                 has_written |= at_ms - since_ms <= WRITES_WITHIN_MS;
             }
-            (Event::Ended(Some(lacks)), _) => return broken("the cluster heals", lacks.clone()),
+            (Event::Ended(Some(lacks)), _) => return broken(*at_ms, "the cluster heals", lacks.clone()),
             _ => {}
         }
     }
     if has_written {
         return Ok(());
     }
-    broken("writes resume", format!("nothing was acknowledged for {} s after the last fault", WRITES_WITHIN_MS / 1000))
+    broken(
+        since_ms.unwrap_or(0) + WRITES_WITHIN_MS,
+        "writes resume",
+        format!("nothing was acknowledged for {} s after the last fault", WRITES_WITHIN_MS / 1000),
+    )
 }

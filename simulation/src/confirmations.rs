@@ -18,6 +18,9 @@ type Vote = (u64, u64, bool);
 /// The term, its leader, and the index.
 type LogId = (u64, u64, u64);
 
+/// The leader, the entry before the new ones, the new entries, and the last committed one.
+type Append = (Vote, Option<LogId>, Vec<(LogId, Payload)>, Option<LogId>);
+
 #[derive(Deserialize)]
 #[expect(dead_code, reason = "the contents are only decoded to get past them")]
 enum Payload {
@@ -59,8 +62,7 @@ fn confirmed(call: Call, request: &[u8], answer: &[u8]) -> Result<Option<(Vote, 
             Ok(granted.then_some((vote, 0)))
         }
         Call::Append if matches!(decode(Kind::Response, answer)?, Appended::All) => {
-            let (vote, _, entries, _): (Vote, Option<LogId>, Vec<(LogId, Payload)>, Option<LogId>) =
-                decode(Kind::Request, request)?;
+            let (vote, _, entries, _): Append = decode(Kind::Request, request)?;
             Ok(Some((vote, entries.last().map_or(0, |((_, _, index), _)| *index))))
         }
         _ => Ok(None),

@@ -3,16 +3,12 @@
 //! Each seed only uses some kinds of faults. If all of them were active in every run, the cluster would never be
 //! healthy for long enough to get to its slower decisions.
 
-use flotilla_raft::Levels;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
-use crate::plan::{Fault, KINDS, Kind, NODES_MAX, Plan, Target};
+use crate::plan::{Fault, KINDS, Kind, NEWEST, NODES_MAX, Plan, Target};
 use crate::random::generator;
-
-/// The level of the newest release.
-pub(crate) const NEWEST: u32 = Levels::SUPPORTED.highest;
 
 /// The plan of a seed.
 pub(crate) fn plan(seed: u64) -> Plan {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_raft::NodeId;
 use parking_lot::Mutex;
+use uuid::Uuid;
 
 use crate::plan::Fault;
 
@@ -97,7 +98,13 @@ impl Members {
 pub(crate) enum Event {
     /// A line of a node's log. No checker reads it.
     Note(String),
+    /// The run begins.
+    Began {
+        max_voters: usize,
+    },
     Fault(Fault),
+    /// A fault of the plan did not happen: its node does not exist, or Flotilla does not promise to survive it then.
+    LeftOut(Fault),
     /// A process starts. Its release supports levels up to `highest`.
     Started {
         node: Id,
@@ -119,6 +126,7 @@ pub(crate) enum Event {
     Leads {
         node: Id,
         term: u64,
+        process: Uuid,
     },
     /// The node learns that the leader hands over.
     HandOver(Id),
@@ -248,6 +256,8 @@ impl fmt::Display for Event {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Note(text) => write!(out, "{text}"),
+            Self::Began { max_voters } => write!(out, "== up to {max_voters} nodes may vote"),
+            Self::LeftOut(fault) => write!(out, "== left out: at {} {fault}", fault.at_ms),
             Self::Fault(fault) => write!(out, "== {fault}"),
             Self::Started { node, highest } => write!(out, "{node} starts as {:012x}, up to level {highest}", node.0),
             Self::Down(node) => write!(out, "{node} is down"),
@@ -256,7 +266,7 @@ impl fmt::Display for Event {
             Self::TwinExited(node) => write!(out, "the twin of {node} exits"),
             Self::Panicked(text) => write!(out, "{text}"),
             Self::DiskLost(node) => write!(out, "{node} has lost its disk, or has an older copy of it"),
-            Self::Leads { node, term } => write!(out, "{node} leads in term {term}"),
+            Self::Leads { node, term, .. } => write!(out, "{node} leads in term {term}"),
             Self::HandOver(node) => write!(out, "{node} learns that the leader hands over"),
             Self::InstalledCopy(node) => write!(out, "{node} installs a copy of the state"),
             Self::Unsynced { node, what } => write!(out, "{node} confirms {what}, which is not on its disk"),

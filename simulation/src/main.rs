@@ -43,7 +43,7 @@ enum Command {
     Run {
         /// A seed, a file with a scenario, or - for standard input
         plan: String,
-        /// Also print each revision that a node applies
+        /// Also print each revision that a node applies, and what follows a broken promise
         #[arg(long)]
         verbose: bool,
         /// Only print the result, as JSON
@@ -99,8 +99,12 @@ fn run(plan: &Plan, verbose: bool, only_summary: bool) -> Result<bool> {
         if only_summary {
             serde_json::to_writer(&mut out, &summary)?;
         } else {
-            for (at_ms, event) in events.iter().filter(|(_, event)| verbose || !matches!(event, Event::Applied { .. }))
-            {
+            let end_ms = summary.violation.as_ref().map_or(u64::MAX, |violation| violation.at_ms);
+            // What was applied last may be what broke the promise.
+            let matters = |at_ms: u64, event: &Event| {
+                at_ms == end_ms || (at_ms < end_ms && !matches!(event, Event::Applied { .. }))
+            };
+            for (at_ms, event) in events.iter().filter(|(at_ms, event)| verbose || matters(*at_ms, event)) {
                 writeln!(out, "{:>4}.{:03}  {event}", at_ms / 1000, at_ms % 1000)?;
             }
             match &summary.violation {

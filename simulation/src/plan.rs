@@ -4,6 +4,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
+use flotilla_raft::Levels;
+
+/// The level of the newest release.
+pub(crate) const NEWEST: u32 = Levels::SUPPORTED.highest;
 
 /// The largest number of nodes. They are called `n1` to `n7`.
 pub(crate) const NODES_MAX: usize = 7;
@@ -168,6 +172,11 @@ impl FromStr for Plan {
             bail!("`{missing}` is missing: `simulation plan 1` prints an example");
         }
         ensure!((1..=NODES_MAX as u64).contains(&plan.nodes), "`nodes` must be 1 to {NODES_MAX}");
+        ensure!(plan.max_voters % 2 == 1, "`max-voters` must be odd");
+        ensure!(plan.snapshot_every > 0, "`snapshot-every` must be at least 1");
+        let releases = plan.faults.iter().filter(|fault| matches!(fault.kind, Kind::Join | Kind::Release));
+        let mut levels = releases.map(|fault| fault.amount).chain([plan.level as i64]);
+        ensure!(levels.all(|level| (1..=NEWEST.into()).contains(&level)), "a `level` must be 1 to {NEWEST}");
         Ok(plan)
     }
 }
@@ -192,7 +201,11 @@ fn fault(at: &str, kind: &str, target: &str, rest: &[&str]) -> Result<Fault> {
     for pair in rest.chunks(2) {
         match pair {
             ["for", value] => fault.for_ms = value.parse()?,
-            [word, value] if *word == unit => fault.amount = value.parse()?,
+            [word, value] if *word == unit => {
+                let number =
+                    if matches!(kind, Kind::Split | Kind::Cut) { value.trim_start_matches('n') } else { value };
+                fault.amount = number.parse().with_context(|| format!("`{unit}` needs a number"))?;
+            }
             _ if unit.is_empty() => bail!("only `for MILLISECONDS` may follow"),
             _ => bail!("only `for MILLISECONDS` and `{unit} NUMBER` may follow"),
         }
@@ -211,7 +224,11 @@ impl fmt::Display for Fault {
         if self.for_ms > 0 {
             write!(out, " for {}", self.for_ms)?;
         }
-        if unit.is_empty() { Ok(()) } else { write!(out, " {unit} {}", self.amount) }
+        match self.kind {
+            _ if unit.is_empty() => Ok(()),
+            Kind::Split | Kind::Cut => write!(out, " {unit} n{}", self.amount),
+            _ => write!(out, " {unit} {}", self.amount),
+        }
     }
 }
 

@@ -57,7 +57,7 @@ impl Process {
         self.controls.consensus.get()
     }
 
-    /// Whether it believes that it is the leader.
+    /// Whether it acts as the leader.
     pub(crate) fn leads(&self) -> bool {
         self.seen.leads
     }
@@ -147,7 +147,7 @@ impl Observed {
     fn update(&mut self, host: &Host, consensus: &Consensus) -> bool {
         let (node, leads) = (host.id, consensus.leader() == Some(host.id.0));
         if leads && !self.leads {
-            host.record(Event::Leads { node, term: consensus.status().term });
+            host.record(Event::Leads { node, term: consensus.status().term, process: host.process });
         }
         self.leads = leads;
         if consensus.applied_index() == self.revision {

@@ -86,7 +86,8 @@ impl Search {
         let plan = generate::plan(seed);
         let mut summary = summary_of(&plan)?;
         if self.twice && summary_of(&plan)?.fingerprint != summary.fingerprint {
-            summary.violation = Some(Violation { rule: "one seed, one history".into(), detail: String::new() });
+            summary.violation =
+                Some(Violation { rule: "one seed, one history".into(), detail: String::new(), at_ms: 0 });
         }
         Ok(summary)
     }

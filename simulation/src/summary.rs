@@ -46,7 +46,7 @@ impl Summary {
 
     /// The summary of a run that has crashed or hung.
     pub(crate) fn aborted(detail: String) -> Self {
-        Self { violation: Some(Violation { rule: "a run ends".into(), detail }), ..Self::default() }
+        Self { violation: Some(Violation { rule: "a run ends".into(), detail, at_ms: 0 }), ..Self::default() }
     }
 }
 
@@ -118,12 +118,7 @@ impl fmt::Display for Totals {
             writeln!(out, "  {decision:<16}{percent:>3} %")?;
         }
         for (rule, seeds) in &self.failed {
-            writeln!(
-                out,
-                "BROKEN by {} seeds: {rule}. The first are {:?}",
-                seeds.len(),
-                &seeds[..seeds.len().min(10)]
-            )?;
+            writeln!(out, "BROKEN: {rule}. Seeds: {:?}, {} in all", &seeds[..seeds.len().min(10)], seeds.len())?;
         }
         Ok(())
     }

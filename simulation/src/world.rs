@@ -31,6 +31,7 @@ const TWIN: usize = NODES_MAX + 1;
 
 /// Runs a plan.
 pub(crate) fn run(plan: &Plan, history: &History) {
+    history.record(Event::Began { max_voters: plan.max_voters as usize });
     let mut world = World::new(plan.clone(), history.clone());
     (1..=plan.nodes as usize).for_each(|machine| world.add_machine(machine, plan.level as u32));
     world.run_faults();

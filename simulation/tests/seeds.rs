@@ -36,7 +36,8 @@ fn a_seed_has_one_history_and_another_seed_another() -> Result<()> {
 fn scenarios_that_once_failed_keep_all_promises() -> Result<()> {
     let mut count = 0;
     for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios"))? {
-        simulation(&["run", &file?.path().to_string_lossy()])?;
+        let history = simulation(&["run", &file?.path().to_string_lossy()])?;
+        ensure!(!history.contains("== left out"), "this scenario no longer has all its faults:\n{history}");
         count += 1;
     }
     ensure!(count > 0, "there are no scenarios");

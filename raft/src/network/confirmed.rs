@@ -39,7 +39,7 @@ impl Confirmed {
         known.index = known.index.max(index);
     }
 
-    /// The node has told this one, as the leader of `term`, that it has the log up to this index.
+    /// The node has confirmed the log up to this index to this one, as the leader of `term`.
     pub(crate) fn matched(&self, id: NodeId, term: u64, index: u64) {
         let mut nodes = self.0.lock();
         let known = nodes.entry(id).or_default();

@@ -1,9 +1,11 @@
 //! How the members and the level may change (I25, I29).
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Violation, broken};
 use crate::history::{Event, Events, Id, Members, names};
+use crate::plan::{Fault, Kind, NODES_MAX, Target};
 
 /// What has happened before a change.
 #[derive(Default)]
@@ -22,6 +24,10 @@ struct Before {
     /// The highest level of any release that a node has run.
     highest: BTreeMap<Id, u32>,
     level: u32,
+    max_voters: usize,
+    /// The machines that an operator has ever drained.
+    drained: BTreeSet<usize>,
+    now_ms: u64,
 }
 
 /// How long before a level is raised the leader may have checked the members: a proposal is retried for ten seconds,
@@ -31,7 +37,13 @@ const RAISE_MS: u64 = 25_000;
 pub(super) fn check(events: &Events) -> Result<(), Violation> {
     let mut before = Before::default();
     for (at_ms, event) in events {
+        before.now_ms = *at_ms;
         match event {
+            Event::Began { max_voters } => before.max_voters = *max_voters,
+            Event::Fault(Fault { kind: Kind::Drain, target, .. }) => match target {
+                Target::Node(machine) => before.drained.extend([machine]),
+                _ => before.drained.extend(1..=NODES_MAX),
+            },
             Event::Started { node, highest } => {
                 before.down.remove(node);
                 // It may have lost what it had applied, and with it the knowledge that it was a member.
@@ -48,7 +60,7 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
                 before.down_during.entry(*node).or_insert_with(|| before.down.clone());
             }
             Event::Level { level, .. } if *level > before.level => {
-                before.allows_level(*level, *at_ms)?;
+                before.allows_level(*level)?;
                 before.level = *level;
             }
             Event::Members { revision, members } => {
@@ -79,34 +91,56 @@ impl Before {
 
     fn allows(&self, next: &Members) -> Result<(), Violation> {
         if let Some(node) = next.voters.difference(&self.members.voters).find(|node| !self.has_log(node)) {
-            return broken("I25: a new node only votes once it has the log", format!("{node} votes"));
+            return broken(self.now_ms, "I25: a new node only votes once it has the log", format!("{node} votes"));
         }
         if let Some(node) = self.members.all().difference(&next.all()).find(|node| !self.leaving.contains(node)) {
-            return broken("I25: no member is removed unasked", format!("{node} is removed"));
+            return broken(self.now_ms, "I25: no member is removed unasked", format!("{node} is removed"));
         }
         if let Some(node) = next.all().intersection(&self.removed).next() {
-            return broken("I12: a member that was removed does not return", format!("{node} is added again"));
+            return broken(
+                self.now_ms,
+                "I12: a member that was removed does not return",
+                format!("{node} is added again"),
+            );
         }
         let demoted = &self.members.voters - &next.voters;
         if let Some(node) = demoted.difference(&self.leaving).next().filter(|_| next.voters.len() < 3) {
             let detail = format!("{node} loses its vote, which leaves {}", names(&next.voters));
-            return broken("I25: three voters are never reduced unasked", detail);
+            return broken(self.now_ms, "I25: three voters are never reduced unasked", detail);
         }
         for (node, down) in self.down_during.iter().filter(|(node, _)| demoted.contains(node)) {
             if 2 * (&next.voters - down).len() <= next.voters.len() {
                 let detail = format!("{node} is removed although these are down: {}", names(down));
-                return broken("I25: no removal stops writes", detail);
+                return broken(self.now_ms, "I25: no removal stops writes", detail);
             }
         }
-        Ok(())
+        self.keeps_the_votes(next)
     }
 
-    fn allows_level(&self, level: u32, at_ms: u64) -> Result<(), Violation> {
-        let was_asked =
-            |node: &Id| self.added.get(node).is_some_and(|(_, added_ms)| *added_ms <= at_ms.saturating_sub(RAISE_MS));
+    /// Votes only change to reach an odd number within the limit. A voter that is away counts as much as any other.
+    fn keeps_the_votes(&self, next: &Members) -> Result<(), Violation> {
+        let is_right = |voters: &BTreeSet<Id>| voters.len() <= self.max_voters && voters.len() % 2 == 1;
+        // A removal may overlap with a change that was right when the leader decided on it.
+        let is_undisturbed = self.leaving.is_empty() && self.drained.is_empty();
+        let staying = next.voters.iter().filter(|node| !self.drained.contains(&node.machine())).count();
+        let is_wrong = match next.voters.len().cmp(&self.members.voters.len()) {
+            Ordering::Greater => staying > self.max_voters || (is_undisturbed && !is_right(&next.voters)),
+            Ordering::Less => is_undisturbed && is_right(&self.members.voters),
+            Ordering::Equal => false,
+        };
+        let detail = format!("the voters change from {} to {}", names(&self.members.voters), names(&next.voters));
+        if is_wrong { broken(self.now_ms, "I25: votes only change to make an odd number", detail) } else { Ok(()) }
+    }
+
+    fn allows_level(&self, level: u32) -> Result<(), Violation> {
+        let was_asked = |node: &Id| {
+            self.added.get(node).is_some_and(|(_, added_ms)| *added_ms <= self.now_ms.saturating_sub(RAISE_MS))
+        };
         let is_old = |node: &Id| self.highest.get(node).is_some_and(|highest| *highest < level);
         match self.members.all().into_iter().find(|node| was_asked(node) && is_old(node)) {
-            Some(node) => broken("I29: a level is raised when all support it", format!("{node} lacks level {level}")),
+            Some(node) => {
+                broken(self.now_ms, "I29: a level is raised when all support it", format!("{node} lacks level {level}"))
+            }
             None => Ok(()),
         }
     }

@@ -7,13 +7,15 @@ use crate::history::{Event, Events, Id, Members};
 
 pub(super) fn check(events: &Events) -> Result<(), Violation> {
     let (mut checksums, mut leaders) = (BTreeMap::new(), BTreeMap::new());
-    let (mut starts, mut level) = (BTreeMap::<Id, (usize, u32)>::new(), 0);
+    let (mut starts, mut level) = (BTreeMap::<Id, u32>::new(), 0);
     let (mut members, mut gone) = (Members::default(), BTreeSet::new());
-    for (place, (_, event)) in events.iter().enumerate() {
+    for (place, (at_ms, event)) in events.iter().enumerate() {
         match event {
-            Event::Panicked(text) => return broken("no node panics", text.clone()),
-            Event::Unsynced { .. } => return broken("I9: votes and entries are synced first", event.to_string()),
-            Event::Started { node, highest } => drop(starts.insert(*node, (place, *highest))),
+            Event::Panicked(text) => return broken(*at_ms, "no node panics", text.clone()),
+            Event::Unsynced { .. } => {
+                return broken(*at_ms, "I9: votes and entries are synced first", event.to_string());
+            }
+            Event::Started { node, highest } => drop(starts.insert(*node, *highest)),
             Event::DiskLost(node) => drop(gone.insert(*node)),
             Event::Members { members: now, .. } => {
                 gone.extend(&members.all() - &now.all());
@@ -21,33 +23,41 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
             }
             // In openraft, the id of the candidate is a part of its term. So each term has one node by definition, and
             // a second leader can only be another process of that node, which has forgotten what the first one sent.
-            Event::Leads { node, term } => {
-                let process = starts.get(node).map(|(place, _)| *place);
-                if *leaders.entry((*term, *node)).or_insert(process) != process {
-                    return broken("a term has one leader", format!("two processes of {node} lead in term {term}"));
+            Event::Leads { node, term, process } => {
+                let first = *leaders.entry((*term, *node)).or_insert(process);
+                if first != process {
+                    return broken(
+                        *at_ms,
+                        "a term has one leader",
+                        format!("two processes of {node} lead in term {term}"),
+                    );
                 }
             }
             Event::Applied { node, revision, checksum } => {
                 let (first, expected) = *checksums.entry(*revision).or_insert((*node, *checksum));
                 if expected != *checksum {
-                    return broken("I8: equal states", format!("{first} and {node} differ at revision {revision}"));
+                    return broken(
+                        *at_ms,
+                        "I8: equal states",
+                        format!("{first} and {node} differ at revision {revision}"),
+                    );
                 }
             }
             Event::Level { node, level: reached } => {
                 level = level.max(*reached);
-                if starts.get(node).is_some_and(|(_, highest)| highest < reached) {
-                    return broken("I29: no level that the release lacks", event.to_string());
+                if starts.get(node).is_some_and(|highest| highest < reached) {
+                    return broken(*at_ms, "I29: no level that the release lacks", event.to_string());
                 }
             }
             Event::Exited { node, .. } => {
                 let is_too_old =
-                    starts.get(node).is_some_and(|(_, highest)| *highest < level.max(next_level(events, place)));
+                    starts.get(node).is_some_and(|highest| *highest < level.max(next_level(events, place)));
                 if !gone.contains(node) && !is_too_old {
-                    return broken("I10, I12: a sound member keeps running", event.to_string());
+                    return broken(*at_ms, "I10, I12: a sound member keeps running", event.to_string());
                 }
             }
             Event::Final { node, damage: Some(damage), .. } => {
-                return broken("I8: equal states", format!("the state of {node} is damaged: {damage}"));
+                return broken(*at_ms, "I8: equal states", format!("the state of {node} is damaged: {damage}"));
             }
             _ => {}
         }

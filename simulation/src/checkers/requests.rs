@@ -19,32 +19,39 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
     let end_ms = EPOCH_MS + events.last().map_or(0, |(at_ms, _)| *at_ms);
     if let Some(early) = changes.iter().find(|change| change.time_ms > end_ms + AHEAD_MS) {
         let detail = format!("revision {} is {} s ahead", early.revision, (early.time_ms - end_ms) / 1000);
-        return broken("I21: one wrong clock does not advance the time of the state", detail);
+        return broken(end_ms - EPOCH_MS, "I21: one wrong clock does not advance the time of the state", detail);
     }
     let mut effects = BTreeMap::new();
     for change in changes {
         if let Some(first) = effects.insert(change.request, change.revision) {
             let detail = format!("#{} took effect at revisions {first} and {}", change.request, change.revision);
-            return broken("I6: a request takes effect once", detail);
+            return broken(end_ms - EPOCH_MS, "I6: a request takes effect once", detail);
         }
     }
     let is_raised = |(_, event): &(u64, Event)| matches!(event, Event::Level { level: FINAL_REFUSALS.., .. });
     let final_from = events.iter().position(is_raised).unwrap_or(events.len()) as Number;
-    let mut order = Order { changes, effects, asked: BTreeMap::new(), known: 0, final_from };
-    events.iter().try_for_each(|(_, event)| match *event {
-        Event::Asked { number, request, .. } => order.ask(number, request),
-        Event::Answered { number, reply } => order.answer(number, reply),
-        _ => Ok(()),
+    let mut order = Order { changes, effects, asked: BTreeMap::new(), known: 0, final_from, now_ms: 0 };
+    events.iter().try_for_each(|(at_ms, event)| {
+        order.now_ms = *at_ms;
+        match *event {
+            Event::Asked { number, request, .. } => order.ask(number, request),
+            Event::Answered { number, reply } => order.answer(number, reply),
+            _ => Ok(()),
+        }
     })
 }
 
 fn final_changes(events: &Events) -> Result<&[TagChange], Violation> {
     let mut first = None;
-    for (_, event) in events {
+    for (at_ms, event) in events {
         let Event::Final { node, changes, .. } = event else { continue };
         let (other, expected) = *first.get_or_insert((node, changes));
         if changes != expected {
-            broken("I18, I19: all nodes report the same changes", format!("those of {other} and {node} differ"))?;
+            broken(
+                *at_ms,
+                "I18, I19: all nodes report the same changes",
+                format!("those of {other} and {node} differ"),
+            )?;
         }
     }
     Ok(first.map_or(&[], |(_, changes)| changes))
@@ -60,6 +67,7 @@ struct Order<'a> {
     known: u64,
     /// The first request that is made at the level [`FINAL_REFUSALS`].
     final_from: Number,
+    now_ms: u64,
 }
 
 impl Order<'_> {
@@ -68,13 +76,15 @@ impl Order<'_> {
         let Some(revision) = self.effects.get(&number).copied() else { return Ok(()) };
         if revision <= self.known {
             let detail = format!("#{number} has revision {revision}, but began after revision {}", self.known);
-            return broken("I2: changes are ordered as clients saw them", detail);
+            return broken(self.now_ms, "I2: changes are ordered as clients saw them", detail);
         }
         match self.may_succeed(request, revision) {
             true => Ok(()),
-            false => {
-                broken("I17: conditions hold", format!("#{number} ({request}) took effect at revision {revision}"))
-            }
+            false => broken(
+                self.now_ms,
+                "I17: conditions hold",
+                format!("#{number} ({request}) took effect at revision {revision}"),
+            ),
         }
     }
 
@@ -83,19 +93,26 @@ impl Order<'_> {
         let effect = self.effects.get(&number).copied();
         let detail = |fact: String| format!("#{number} ({request}) was answered «{reply}», but {fact}");
         let revision = match (reply, request, effect) {
-            (Reply::Hung, ..) => return broken("I15: every request is answered", format!("#{number} ({request})")),
+            (Reply::Hung, ..) => {
+                return broken(self.now_ms, "I15: every request is answered", format!("#{number} ({request})"));
+            }
             (Reply::Done { revision }, _, effect) if effect != Some(revision) => {
-                return broken("I1: nothing acknowledged is lost", detail("there is no such change".into()));
+                return broken(
+                    self.now_ms,
+                    "I1: nothing acknowledged is lost",
+                    detail("there is no such change".into()),
+                );
             }
             (Reply::Refused { revision }, _, Some(_)) if number < self.final_from => revision,
             (Reply::Refused { .. } | Reply::NotDone, _, Some(effect)) => {
                 return broken(
+                    self.now_ms,
                     "I7: what is not done has no effect",
                     detail(format!("took effect at revision {effect}")),
                 );
             }
             (Reply::Refused { revision }, ..) if revision <= known || self.may_succeed(request, revision) => {
-                return broken("I17: conditions hold", detail("there was no reason".into()));
+                return broken(self.now_ms, "I17: conditions hold", detail("there was no reason".into()));
             }
             (Reply::Done { revision } | Reply::Refused { revision }, ..) => revision,
             (Reply::Found(value), Request::Read { tag }, _) => match self.first_seen(tag, value, known) {
@@ -103,7 +120,7 @@ impl Order<'_> {
                 None => {
                     let fact =
                         format!("it was {} at revision {known} already", shown(self.value_before(tag, known + 1)));
-                    return broken("I2: reads are linearizable", detail(fact));
+                    return broken(self.now_ms, "I2: reads are linearizable", detail(fact));
                 }
             },
             _ => 0,

@@ -34,7 +34,7 @@ fn end(machine: usize, pushes: &[(u64, Number)]) -> Event {
 /// Checks these events after three nodes have started and #1 has pushed the tag at revision 10.
 fn verdict(events: Vec<Event>) -> Result<(), Violation> {
     let mut all: Vec<Event> = (1..=3).map(|machine| Event::Started { node: n(machine), highest: 4 }).collect();
-    all.extend([members(1, &[1, 2, 3], &[]), Event::Healing]);
+    all.extend([Event::Began { max_voters: 3 }, members(1, &[1, 2, 3], &[]), Event::Healing]);
     all.extend([asked(1, push(None)), answered(1, Reply::Done { revision: 10 })]);
     all.extend(events);
     check(&all.into_iter().map(|event| (0, event)).collect::<Vec<_>>())
@@ -81,11 +81,11 @@ fn wrong_replies_are_found() {
 #[test]
 fn nodes_that_misbehave_are_found() {
     let applied = |machine, checksum| Event::Applied { node: n(machine), revision: 5, checksum };
-    let leads = || Event::Leads { node: n(1), term: 2 };
+    let leads = |process| Event::Leads { node: n(1), term: 2, process: uuid::Uuid::from_u128(process) };
     breaks("I8:", vec![applied(1, 7), applied(2, 8)]);
     breaks("I8:", vec![Event::Final { node: n(1), changes: Vec::new(), damage: Some("a row is missing".into()) }]);
     breaks("I9:", vec![Event::Unsynced { node: n(1), what: "a vote".into() }]);
-    breaks("a term has one", vec![leads(), Event::Started { node: n(1), highest: 4 }, leads()]);
+    breaks("a term has one", vec![leads(1), leads(2)]);
     breaks("I10, I12:", vec![Event::Exited { node: n(2), reason: "damaged".into() }]);
     breaks("I29: no level", vec![Event::Level { node: n(1), level: 5 }]);
     breaks("no node panics", vec![Event::Panicked("n1 panicked".into())]);
@@ -97,6 +97,8 @@ fn wrong_changes_of_the_members_are_found() {
     breaks("I25: a new node", vec![members(2, &[1, 2, 3], &[4]), members(3, &[1, 2, 3, 4], &[])]);
     let applied = Event::Applied { node: n(3), revision: 1, checksum: 0 };
     breaks("I12:", vec![applied, Event::RemovalAsked(n(3)), members(2, &[1, 2], &[]), members(3, &[1, 2], &[3])]);
+    let caught_up = Event::Applied { node: n(4), revision: 2, checksum: 0 };
+    breaks("I25: votes only", vec![members(2, &[1, 2, 3], &[4]), caught_up, members(3, &[1, 2, 3, 4], &[])]);
     breaks("I25: no member", vec![members(2, &[1, 2], &[])]);
     breaks("I25: three voters", vec![members(2, &[1, 2], &[3])]);
     breaks("I25: no removal", vec![Event::Down(n(2)), Event::RemovalAsked(n(3)), members(2, &[1, 2], &[3])]);

@@ -37,8 +37,8 @@ struct Ongoing {
     wrong_clock: Option<usize>,
     /// When the last fault ends that keeps nodes from hearing each other.
     disturbed_until_ms: u64,
-    /// A copy of a disk, and when it may be put back.
-    copy: Option<(Disk, u64)>,
+    /// A copy of a disk, which is put back when its fault ends.
+    copy: Option<(Disk, Fault)>,
     /// The node that runs with an older copy of its disk.
     restored: Option<Id>,
 }
@@ -52,7 +52,10 @@ impl World {
         while self.now_ms() < self.plan.heal_at {
             let now_ms = self.now_ms();
             if now_ms.is_multiple_of(RETRY_MS) {
-                waiting.retain(|fault: &Fault| now_ms < fault.at_ms + PATIENCE_MS && !self.begin(*fault, &mut ongoing));
+                for fault in waiting.extract_if(.., |fault: &mut Fault| now_ms >= fault.at_ms + PATIENCE_MS) {
+                    self.history.record(Event::LeftOut(fault));
+                }
+                waiting.retain(|fault| !self.begin(*fault, &mut ongoing));
                 self.restore_copy(&mut ongoing);
             }
             while let Some(fault) = coming.pop_front_if(|fault| fault.at_ms <= now_ms) {
@@ -65,6 +68,12 @@ impl World {
             }
             self.tick();
         }
+        let never_restored = ongoing.copy.map(|(_, fault)| fault);
+        waiting
+            .into_iter()
+            .chain(coming)
+            .chain(never_restored)
+            .for_each(|fault| self.history.record(Event::LeftOut(fault)));
     }
 
     /// Returns `false` if the fault has to wait.
@@ -137,7 +146,7 @@ impl World {
                 let unchanged = |_| consensus.propose(Uuid::new_v4(), Command::RaiseLevel { level: 1 });
                 join_all((0..fault.amount).map(unchanged)).await;
             }),
-            (Kind::OldDisk, _) => ongoing.copy = Some((copy_of(machine, &mut self.random), until_ms)),
+            (Kind::OldDisk, _) => ongoing.copy = Some((copy_of(machine, &mut self.random), fault)),
             (Kind::Twin, _) => {
                 let (disk, highest) = (Arc::new(Mutex::new(copy_of(machine, &mut self.random))), machine.highest);
                 let twin = Machine { hardware: Arc::default(), disk, highest, process: None, down_until_ms: 0 };
@@ -181,7 +190,9 @@ impl World {
     /// Puts the copy of a disk back, once all members know that the node had more.
     fn restore_copy(&mut self, ongoing: &mut Ongoing) {
         let now_ms = self.now_ms();
-        let Some((copy, _)) = ongoing.copy.as_ref().filter(|(_, at_ms)| now_ms >= *at_ms) else { return };
+        let Some((copy, _)) = ongoing.copy.as_ref().filter(|(_, fault)| now_ms >= fault.at_ms + fault.for_ms) else {
+            return;
+        };
         let (node, end) = (copy.id, copy.log.end());
         let had_more = |(at_ms, event): &(u64, Event)| {
             at_ms + CALM_MS < now_ms

@@ -6,9 +6,8 @@ use uuid::Uuid;
 use super::faults::set_hardware;
 use super::{TWIN, World};
 use crate::clients;
-use crate::generate::NEWEST;
 use crate::history::{Event, Id, Reply, names};
-use crate::plan::Kind;
+use crate::plan::{Kind, NEWEST};
 
 /// How long the cluster may take to heal. The slowest case is a lost disk: its successor joins, replaces it after ten
 /// seconds, and gets a vote after ten more.
