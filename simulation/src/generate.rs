@@ -13,6 +13,7 @@ use crate::random::generator;
 /// The plan of a seed.
 pub(crate) fn plan(seed: u64) -> Plan {
     let random = &mut generator(seed, 0);
+    let longest_ms = pick(random, &[18_000, 18_000, 50_000]);
     let mut plan = Plan {
         seed,
         nodes: pick(random, &[3, 3, 3, 3, 3, 4, 4, 5, 5, 7]),
@@ -21,7 +22,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         upgrade_after: pick(random, &[0, 5000]),
         snapshot_every: pick(random, &[10, 40, 20_000]),
         keep: pick(random, &[1, 20]),
-        heal_at: random.random_range(15_000..40_000),
+        heal_at: random.random_range(8000..longest_ms),
         faults: Vec::new(),
     };
     let share = pick(random, &[0.15, 0.3, 0.6]);
