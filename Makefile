@@ -19,6 +19,8 @@ dev: ## Build Flotilla and run three nodes on this machine (ARGS='--nodes 5 --po
 	cargo build --workspace --bin flotilla --no-default-features --locked
 	@exec $(TARGET_DIR)/debug/flotilla dev $(ARGS)
 
+# Tests often wait for an election or a timeout, so one more thread than processors keeps them busy.
+test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
 test: check ## Run all checks and tests, as CI does. Never edits files
 # This also builds the program that the tests start.
 	$(call timed,cargo test --workspace --no-default-features --locked)

@@ -50,7 +50,8 @@ fn clients_that_stop_reading_are_disconnected() -> Result<()> {
             Ok(())
         })
         .await?;
-        ensure!(client.get("/readyz").await?.expect(&[200])?.took < Duration::from_secs(1), "it is busy with them");
+        // A worker that waited for them would only answer once they time out.
+        ensure!(client.get("/readyz").await?.expect(&[200])?.took < BODY_TIMEOUT * 4 / 5, "it is busy with them");
         until_ok(BODY_TIMEOUT * 3 + SOON, "they are gone", async || {
             let count = in_flight(cluster, node).await?;
             ensure!(count < STALLED_CLIENTS as f64 / 10.0, "{count} in flight");
