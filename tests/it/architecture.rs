@@ -152,7 +152,7 @@ fn a_circle_inside_a_folder_is_found() {
 #[test]
 fn no_name_stands_for_five_types() -> Result<()> {
     let mut types = BTreeMap::<String, Vec<String>>::new();
-    for folder in ["src", "raft/src", "storage/src", "chaos-tests/src", "benches/src"] {
+    for folder in ["src", "raft/src", "storage/src", "chaos-tests/src", "simulation/src", "benches/src"] {
         for (module, code) in modules(folder)? {
             for line in code.lines() {
                 let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
