@@ -43,7 +43,7 @@ pub enum Search {
 
 impl Consensus {
     /// Asks the peers once, and joins their cluster if they have one. A new cluster has `initial` nodes. `left_out` is
-    /// the advice to give if that number was not configured.
+    /// the advice to give if this node is not among its own peers.
     ///
     /// # Errors
     /// What this node is waiting for.

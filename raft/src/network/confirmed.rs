@@ -15,7 +15,7 @@ pub(crate) struct Confirmed(Arc<Mutex<BTreeMap<NodeId, ConfirmedLog>>>);
 struct ConfirmedLog {
     /// The highest index that was committed and that the node had on its disk.
     index: u64,
-    /// The term in which this node last led it, and how far its log matched then, committed or not.
+    /// The last term in which this node was its leader, and how far their logs matched then, committed or not.
     matched: (u64, u64),
     /// The node no longer has the log up to there.
     is_lost: bool,
@@ -39,14 +39,14 @@ impl Confirmed {
         known.index = known.index.max(index);
     }
 
-    /// The node has confirmed the log up to this index to this one, as the leader of `term`.
+    /// Records that the follower's log matches up to `index`, while this node leads in `term`.
     pub(crate) fn matched(&self, id: NodeId, term: u64, index: u64) {
         let mut nodes = self.0.lock();
         let known = nodes.entry(id).or_default();
         known.matched = known.matched.max((term, index));
     }
 
-    /// The index up to which the node must have the log of this one, as the leader of `term`.
+    /// The index up to which the follower's log must match, while this node leads in `term`.
     pub(crate) fn expected(&self, id: NodeId, term: u64) -> u64 {
         let Some(ConfirmedLog { index, matched, .. }) = self.0.lock().get(&id).copied() else { return 0 };
         if matched.0 == term { index.max(matched.1) } else { index }
