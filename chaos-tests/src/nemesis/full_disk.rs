@@ -46,7 +46,9 @@ impl FullDisk {
 
 impl Drop for FullDisk {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_file(&self.0) {
+        // Without the sync, a later power cut would bring the file back.
+        let folder = self.0.parent().unwrap_or(&self.0);
+        if let Err(error) = fs::remove_file(&self.0).and_then(|()| fs::File::open(folder)?.sync_all()) {
             eprintln!("{} stays: {error}", self.0.display());
         }
     }
