@@ -14,10 +14,10 @@ use crate::machine::StateRows;
 use crate::state_machine::Reader;
 
 /// The largest total size of keys and values, in bytes.
-const CAPACITY_BYTES: u64 = 8 << 20;
+const CAPACITY_BYTES: u64 = 4 << 20;
 
 /// The approximate number of rows of that size.
-const ROWS: usize = 32 * 1024;
+const ROWS: usize = 16 * 1024;
 
 /// The cache of one node's state.
 pub(crate) struct RowCache(Cache<Vec<u8>, Option<Vec<u8>>, BySize>);

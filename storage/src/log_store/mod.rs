@@ -28,7 +28,7 @@ use pending::Operation;
 use queue::Shared;
 use sentinel::Sentinel;
 
-const CACHE_BYTES: u64 = 4 << 20;
+const CACHE_BYTES: u64 = 1 << 20;
 const FOLDER: &str = "raft";
 
 /// A row with a single value, stored next to the entries.

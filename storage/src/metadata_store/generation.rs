@@ -15,7 +15,8 @@ use crate::durable_file;
 use crate::error::StorageError;
 use crate::format;
 
-const CACHE_BYTES: u64 = 32 << 20;
+/// Pages that do not fit are read again from the page cache of the kernel.
+const CACHE_BYTES: u64 = 16 << 20;
 const FOLDER_PREFIX: &str = "state-";
 /// A file in the directory. A generation without it was never in use.
 const COMPLETE_FILE: &str = "complete";
