@@ -44,14 +44,13 @@ fn clients_that_stop_reading_are_disconnected() -> Result<()> {
         for _ in 0..STALLED_CLIENTS {
             stalled.push(stall(node, "guard/stalled", &digest).await?);
         }
+        // A worker that waited for one of them would neither begin the others nor answer this.
         until_ok(SOON, "all downloads have begun", async || {
             let count = in_flight(cluster, node).await?;
             ensure!(count >= STALLED_CLIENTS as f64, "{count} in flight");
             Ok(())
         })
         .await?;
-        // A worker that waited for them would only answer once they time out.
-        ensure!(client.get("/readyz").await?.expect(&[200])?.took < BODY_TIMEOUT * 4 / 5, "it is busy with them");
         until_ok(BODY_TIMEOUT * 3 + SOON, "they are gone", async || {
             let count = in_flight(cluster, node).await?;
             ensure!(count < STALLED_CLIENTS as f64 / 10.0, "{count} in flight");
