@@ -12,6 +12,7 @@ use flotilla_storage::Digest;
 use futures::{Stream, StreamExt, TryStreamExt as _};
 use reqwest::header::{CONTENT_LENGTH, HeaderMap, RANGE};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -71,6 +72,18 @@ pub(crate) enum PeerError {
         /// Its status.
         status: StatusCode,
     },
+}
+
+/// What a copy of an upload must contain to become a blob.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub(crate) struct Seal {
+    /// The digest of the blob.
+    pub(crate) digest: Digest,
+    /// Its size in bytes.
+    pub(crate) size: u64,
+    /// The digest of its checksums (ADR 0013). Releases before 0.8 do not send it. Their seal is refused, so they send
+    /// the whole blob.
+    pub(crate) sums: Digest,
 }
 
 /// The client for requests to the peer ports of other nodes. Cheap to clone.
@@ -158,41 +171,29 @@ impl PeerClient {
         }
     }
 
-    /// Appends to the peer's copy of an upload at `offset`. Returns the new length of the copy.
-    pub(crate) async fn append<S>(
+    /// Sends the peer its copy of an upload, which it passes on to the nodes `next`. Releases before 0.13 pass nothing on,
+    /// and need the offset.
+    pub(crate) async fn copy<S>(
         &self,
         peer: &Member,
         upload: Uuid,
-        offset: u64,
+        next: &[NodeId],
         body: S,
         stall: Duration,
-    ) -> Result<u64, PeerError>
+    ) -> Result<(), PeerError>
     where
         S: Stream<Item = std::io::Result<Bytes>> + Send + 'static,
     {
-        let request = self.stream.post(format!("{}?offset={offset}", self.copy_url(peer, upload)));
-        let response = self.send_watched(peer, request, body, stall, STALL_TIMEOUT).await?;
-        let refused = PeerError::Refused { node: peer.id, status: response.status() };
-        header(&response, OFFSET_HEADER).ok_or(refused)
+        let next: Vec<_> = next.iter().map(NodeId::to_string).collect();
+        let request = self.stream.post(format!("{}?offset=0&next={}", self.copy_url(peer, upload), next.join(",")));
+        self.send_watched(peer, request, body, stall, STALL_TIMEOUT).await.map(drop)
     }
 
-    /// Turns the peer's copy of an upload into a durable blob, whose checksums have the digest `sums`. Returns the peer's
-    /// promise.
-    pub(crate) async fn seal(
-        &self,
-        peer: &Member,
-        upload: Uuid,
-        digest: &Digest,
-        size: u64,
-        sums: &Digest,
-    ) -> Result<u64, PeerError> {
+    /// Turns the peer's copy of an upload into a durable blob. Returns the peer's promise.
+    pub(crate) async fn seal(&self, peer: &Member, upload: Uuid, seal: Seal) -> Result<u64, PeerError> {
+        let Seal { digest, size, sums } = seal;
         let url = format!("{}/seal?digest={digest}&size={size}&sums={sums}", self.copy_url(peer, upload));
         promised_by(peer, self.send(peer, self.control.post(url).timeout(sync_timeout(size))).await?)
-    }
-
-    /// Removes the peer's copy of an upload that was given up.
-    pub(crate) async fn drop_copy(&self, peer: &Member, upload: Uuid) -> Result<(), PeerError> {
-        self.send(peer, self.control.delete(self.copy_url(peer, upload))).await.map(drop)
     }
 
     /// Makes the peer propose its unknown files for collection. Returns how many it found.
@@ -267,16 +268,6 @@ impl PeerClient {
         let url = self.url(peer, format_args!("/upstream/blobs/{digest}?repository={repository}&offset={offset}"));
         let answer = timeout(UPSTREAM_TIMEOUT, Self::any_status(peer, self.stream.get(url))).await;
         answer.unwrap_or(Err(PeerError::Stalled { node: peer.id }))
-    }
-
-    /// Whether the peer still has the upload session `upload`.
-    pub(crate) async fn has_session(&self, peer: &Member, upload: Uuid) -> Result<bool, PeerError> {
-        let url = self.url(peer, format_args!("/sessions/{upload}"));
-        match self.send(peer, self.control.head(url)).await {
-            Ok(_) => Ok(true),
-            Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// Forwards a client's request to the node that has the upload session. A response with any status is returned,
@@ -362,7 +353,7 @@ fn meant_for(peer: &Member, request: RequestBuilder) -> RequestBuilder {
     request.header(TO_HEADER, format!("{:012x}", peer.id))
 }
 
-/// The response header with the length of a copy, in bytes.
+/// The response header with the length of a copy, in bytes. Releases before 0.13 need it.
 pub(crate) const OFFSET_HEADER: &str = "flotilla-offset";
 
 /// The response header with a promise: the log index that the peer had applied when it was asked.

@@ -4,12 +4,13 @@
 //! **Never** decides which blobs exist: the log does. Clients cannot see a file without a name. If the file of a name
 //! is on another node, it is served from there.
 //!
-//! A push: `oci::uploads` → `uploads` → `writer` (this disk) and `uploads::fanout` → *network* → `peer_api` →
-//! `copies` (other disks) → `uploads::finish` → [`Replication::commit`].
+//! A push: `oci::uploads` → `uploads` → `writer` (this disk) and `fanout` → *network* → `peer_api` → `copies`
+//! (other disks) → `uploads::finish` → [`Replication::commit`].
 //!
 //! A pull: `oci::blobs` → `read` → `file` or `peer_client`.
 
 mod copies;
+mod fanout;
 mod file;
 mod pieces;
 pub(crate) mod placement;
@@ -35,11 +36,12 @@ use tokio::sync::broadcast;
 use crate::blocking::blocking;
 use crate::config::Config;
 use crate::peer_client::PeerClient;
-use copies::{Limits, UploadCopies};
+use copies::UploadCopies;
 use read_repair::Claims;
 use tally::Tally;
 
 pub(crate) use copies::CopyError;
+pub(crate) use fanout::Fanout;
 pub(crate) use pieces::{BodyError, Pieces};
 pub(crate) use read_repair::Claim;
 pub(crate) use replication::{Redundancy, ReplicaSource, Replication};
@@ -96,16 +98,10 @@ impl Blobs {
         config: Arc<Config>,
         dialer: &Dialer,
     ) -> Result<Self, reqwest::Error> {
-        let limits = Limits {
-            // Each of the other nodes may have as many open sessions as this one.
-            copies: config.max_uploads.saturating_mul(config.replicas),
-            blob_size: config.max_blob_size.as_u64(),
-            // The owner ends bodies that stall. Here, this only detects an owner that died silently.
-            stall: config.body_timeout * 2,
-        };
         let inner = BlobsInner {
             peers: PeerClient::new(dialer)?,
-            copies: UploadCopies::new(disk.clone(), limits),
+            // Each of the other nodes may have as many open sessions as this one.
+            copies: UploadCopies::new(config.max_uploads.saturating_mul(config.replicas)),
             claims: Claims::default(),
             tally: Tally::default(),
             replicas: RwLock::default(),

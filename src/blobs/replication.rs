@@ -7,8 +7,7 @@ use flotilla_raft::{Answer, Body, Member, NodeId, Pin, Refusal, RepositoryName};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout_at};
 
 use super::file::local_file;
@@ -22,6 +21,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How often to check that a majority is still reachable, and to ask failed peers again.
 const TICK: Duration = Duration::from_millis(250);
+
+/// A copy is late if another one could have been sent in the meantime at this rate, which is about 1 Gbit/s.
+const SENT_BYTES_PER_MS: u64 = 128 * 1024;
 
 /// How often a name is proposed if holders leave the cluster or collect the bytes in the meantime.
 const ATTEMPTS: usize = 3;
@@ -78,7 +80,7 @@ impl Blobs {
         let mut replication =
             Replication::new(self, digest, bytes.len() as u64, ReplicaSource::Bytes(bytes.clone()), wanted);
         // Other nodes sync their disks while this one does.
-        replication.replicate_to(wanted.replicas.saturating_sub(1).max(replication.needed_others()));
+        replication.replicate_to(wanted.replicas.saturating_sub(1).max(self.needed_others(wanted)));
         self.store_locally(bytes, digest).await?;
         Ok(replication)
     }
@@ -109,9 +111,19 @@ impl Blobs {
             None => Redundancy { replicas: self.config().replicas, min_copies: self.config().min_copies },
         }
     }
-}
 
-impl Blobs {
+    /// How many nodes must have a blob durably.
+    fn needed(&self, wanted: Redundancy) -> usize {
+        self.consensus().copies_needed(wanted.replicas, wanted.min_copies)
+    }
+
+    /// How many other nodes must have a blob durably. This one counts unless it is drained.
+    pub(crate) fn needed_others(&self, wanted: Redundancy) -> usize {
+        let (own, members) = (self.node_id(), self.consensus().members());
+        let counts = members.iter().any(|member| member.id == own && !member.seat.draining);
+        self.needed(wanted) - usize::from(counts)
+    }
+
     /// Whether blobs of `from`, or of any repository, are acknowledged with as many copies as those of `repository`
     /// need.
     pub(crate) fn has_copies_for(&self, from: Option<&RepositoryName>, repository: &RepositoryName) -> bool {
@@ -179,26 +191,14 @@ impl Replication {
     }
 
     /// Counts a peer that seals its own copy of the upload.
-    pub(crate) fn expect(&mut self, node: NodeId, sealed: oneshot::Receiver<u64>) {
+    pub(crate) fn expect(&mut self, node: NodeId, promise: JoinHandle<Option<u64>>) {
         self.asked.push(node);
-        self.running.spawn(async move { (node, sealed.await.ok()) });
+        self.running.spawn(async move { (node, promise.await.ok().flatten()) });
     }
 
     /// The blob's size in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.size
-    }
-
-    /// How many nodes must have it durably.
-    fn needed(&self) -> usize {
-        self.blobs.consensus().copies_needed(self.wanted.replicas, self.wanted.min_copies)
-    }
-
-    /// How many of these must be other nodes. This one counts unless it is drained.
-    fn needed_others(&self) -> usize {
-        let (own, members) = (self.blobs.node_id(), self.blobs.consensus().members());
-        let counts = members.iter().any(|member| member.id == own && !member.seat.draining);
-        self.needed() - usize::from(counts)
     }
 
     /// Forgets holders that are drained or have left the cluster.
@@ -239,19 +239,20 @@ impl Replication {
         peers.into_iter().filter(|peer| !is_done(peer) && !self.asked.contains(&peer.id)).collect()
     }
 
-    /// Waits until enough nodes have stored it durably. If some fail, asks others.
+    /// Waits until enough nodes have stored it durably. If some fail or are late, asks others.
     ///
     /// # Errors
     /// Too few nodes stored it in time.
     async fn wait(&mut self) -> Result<(), BlobError> {
         let deadline = Instant::now() + PATIENCE;
+        let late = Instant::now() + TICK + Duration::from_millis(self.size / SENT_BYTES_PER_MS);
         loop {
             // Members may join, leave or be drained in the meantime.
-            let wanted = self.needed_others();
+            let wanted = self.blobs.needed_others(self.wanted);
             if self.done.len() >= wanted {
                 return Ok(());
             }
-            self.replicate_to(wanted);
+            self.replicate_to(wanted + usize::from(Instant::now() >= late));
             if self.running.is_empty() && Instant::now() >= deadline {
                 return Err(BlobError::TooFewCopies);
             }
@@ -288,7 +289,7 @@ impl Replication {
     fn body(&self) -> Body {
         let mut holders = vec![self.blobs.consensus().node_id()];
         holders.extend(self.done.iter().map(|(node, _)| *node));
-        let min_copies = u32::try_from(self.needed()).unwrap_or(u32::MAX);
+        let min_copies = u32::try_from(self.blobs.needed(self.wanted)).unwrap_or(u32::MAX);
         let promised = self.done.iter().map(|(_, promised)| *promised).fold(self.promised, u64::min);
         Body::File { holders, min_copies, promised }
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_RANGE, RANGE};
-use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, body, web};
+use actix_web::{HttpRequest, HttpResponse, body, web};
 use flotilla_storage::{Digest, SealError, StorageError};
 use serde::Deserialize;
 use uuid::Uuid;
@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::blobs::{BodyError, CopyError, Pieces, StagingWriter};
 use crate::blocking::blocking;
 use crate::node::Node;
-use crate::peer_client::{OFFSET_HEADER, PROMISED_HEADER};
+use crate::peer_client::{OFFSET_HEADER, PROMISED_HEADER, Seal};
 
 #[derive(Deserialize)]
 pub(super) struct GetQuery {
@@ -123,43 +123,35 @@ async fn receive(node: &Node, digest: Digest, payload: web::Payload) -> Result<u
 }
 
 #[derive(Deserialize)]
-pub(super) struct AppendQuery {
+pub(super) struct CopyQuery {
     offset: u64,
+    /// The ids of the nodes that get the bytes from this one, separated by commas.
+    #[serde(default)]
+    next: String,
 }
 
-pub(super) async fn append_copy(
+pub(super) async fn receive_copy(
     node: web::Data<Node>,
     path: web::Path<Uuid>,
-    query: web::Query<AppendQuery>,
+    query: web::Query<CopyQuery>,
     payload: web::Payload,
 ) -> HttpResponse {
-    match node.blobs.copies().append(*path, query.offset, payload.into_inner()).await {
+    // Releases before 0.13 continue a copy with each chunk of a client. If that is refused, they send the whole blob.
+    if query.offset != 0 {
+        return HttpResponse::Conflict().finish();
+    }
+    let next: Vec<_> = query.next.split(',').filter_map(|id| id.parse().ok()).collect();
+    match node.blobs.receive_copy(*path, &next, payload.into_inner()).await {
         Ok(length) => HttpResponse::Ok().insert_header((OFFSET_HEADER, length)).finish(),
         Err(error) => refused(&error),
     }
 }
 
-#[derive(Deserialize)]
-pub(super) struct SealQuery {
-    digest: String,
-    size: u64,
-    sums: Option<String>,
-}
-
 /// Turns a copy into a blob. 200 means that it is durable.
-pub(super) async fn seal_copy(
-    node: web::Data<Node>,
-    path: web::Path<Uuid>,
-    query: web::Query<SealQuery>,
-) -> HttpResponse {
-    let Ok(digest) = query.digest.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
-    let sums = query.sums.as_ref().and_then(|sums| sums.parse().ok());
-    let promised = node.consensus.promises().promise(&digest);
-    match node.blobs.copies().seal(*path, digest, query.size, sums).await {
-        Ok(()) => {
-            node.blobs.tally().stored(&digest);
-            HttpResponse::Ok().insert_header((PROMISED_HEADER, promised)).finish()
-        }
+pub(super) async fn seal_copy(node: web::Data<Node>, path: web::Path<Uuid>, seal: web::Query<Seal>) -> HttpResponse {
+    let promised = node.consensus.promises().promise(&seal.digest);
+    match node.blobs.seal_copy(*path, *seal).await {
+        Ok(()) => HttpResponse::Ok().insert_header((PROMISED_HEADER, promised)).finish(),
         Err(error) => refused(&error),
     }
 }
@@ -175,7 +167,6 @@ fn refused(error: &CopyError) -> HttpResponse {
     let status = match error {
         CopyError::Unknown => StatusCode::NOT_FOUND,
         CopyError::TooMany => StatusCode::TOO_MANY_REQUESTS,
-        CopyError::Busy | CopyError::Offset { .. } => StatusCode::CONFLICT,
         CopyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         CopyError::Body(BodyError::Stalled) => StatusCode::REQUEST_TIMEOUT,
         CopyError::Body(BodyError::Broken) => StatusCode::BAD_REQUEST,
@@ -184,11 +175,7 @@ fn refused(error: &CopyError) -> HttpResponse {
         CopyError::Seal(SealError::Storage(_)) | CopyError::Storage(_) => return failed(error),
     };
     tracing::debug!(%error, %status, "refused a copy");
-    let mut response = HttpResponseBuilder::new(status);
-    if let CopyError::Offset { length } = error {
-        response.insert_header((OFFSET_HEADER, *length));
-    }
-    response.finish()
+    HttpResponse::new(status)
 }
 
 /// 500: the reason is only logged on this node.

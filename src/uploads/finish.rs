@@ -7,6 +7,7 @@ use flotilla_storage::{Digest, SealError, StorageError};
 
 use super::session::{SessionContent, Turn, UploadError};
 use crate::blobs::{BlobError, Blobs, Redundancy, ReplicaSource, Replication};
+use crate::peer_client::Seal;
 
 /// A finished upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,14 +99,15 @@ impl Turn {
         sums: Digest,
         wanted: Redundancy,
     ) -> Result<Replication, UploadError> {
-        let SessionContent::File(mut file) = std::mem::replace(&mut *self.content, SessionContent::Gone) else {
+        let SessionContent::File(file) = std::mem::replace(&mut *self.content, SessionContent::Gone) else {
             return Err(UploadError::Unknown);
         };
         let size = file.writer.len();
         let mut replication = Replication::new(blobs, digest, size, ReplicaSource::File, wanted);
-        file.fanout.commit().await;
-        let (sealed, answers) = futures::join!(file.writer.seal(digest), file.fanout.seal(digest, size, sums));
-        match sealed {
+        for (node, promise) in file.fanout.seal(Seal { digest, size, sums }) {
+            replication.expect(node, promise);
+        }
+        match file.writer.seal(digest).await {
             Ok(_) => {}
             Err(SealError::Storage(error)) => return Err(error.into()),
             Err(SealError::DigestMismatch { actual }) => {
@@ -115,7 +117,6 @@ impl Turn {
         }
         blobs.tally().stored(&digest);
         self.sealed(digest, size);
-        answers.into_iter().for_each(|(node, answer)| replication.expect(node, answer));
         Ok(replication)
     }
 

@@ -1,6 +1,5 @@
 //! Upload sessions: bytes that arrive from clients and become blobs. `oci::uploads` handles the HTTP requests.
 
-mod fanout;
 mod finish;
 mod session;
 mod sessions;

@@ -18,8 +18,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::Uploads;
-use super::fanout::Fanout;
-use crate::blobs::{Blobs, BodyError, Pieces, StagingWriter};
+use crate::blobs::{Blobs, BodyError, Fanout, Pieces, StagingWriter};
 use crate::blocking::blocking;
 use crate::http::memory::{Budget, Share};
 
@@ -339,10 +338,10 @@ impl Turn {
         let disk = blobs.disk().clone();
         let staging = blocking(move || disk.stage()).await??;
         // The digest is not known yet, so the copies go to any nodes. Once it is, they move to where they belong.
-        let (key, copies) = (self.session.id.as_bytes(), blobs.redundancy(&self.session.repository).replicas);
-        let mut peers = blobs.replication_targets(key.last_chunk::<8>().map_or(&[], |key| key), copies);
-        peers.truncate(copies.saturating_sub(1));
-        let fanout = Fanout::begin(blobs.peers(), self.session.id, peers, blobs.config().body_timeout);
+        let (key, wanted) = (self.session.id.as_bytes(), blobs.redundancy(&self.session.repository));
+        let mut peers = blobs.replication_targets(key.last_chunk::<8>().map_or(&[], |key| key), wanted.replicas);
+        peers.truncate(wanted.replicas.saturating_sub(1));
+        let fanout = Fanout::begin(blobs, self.session.id, &peers, blobs.needed_others(wanted).max(1));
         let mut file = Box::new(OnDisk { writer: StagingWriter::new(staging), fanout });
         if let SessionContent::Memory(held) = &*self.content
             && !held.bytes.is_empty()
@@ -371,7 +370,6 @@ impl Turn {
                     self.roll_back().await?;
                     return Err(error.into());
                 }
-                file.fanout.commit().await;
             }
         }
         let offset = self.content.len();
@@ -393,7 +391,8 @@ impl Turn {
                 *self.content = SessionContent::Memory(held);
             }
             SessionContent::File(file) => {
-                file.fanout.abort();
+                // Copies cannot go back. The other nodes get the whole blob at the end.
+                file.fanout = Fanout::default();
                 file.writer.truncate(offset).await?;
             }
             SessionContent::Sealed { .. } | SessionContent::Gone => {}

@@ -22,9 +22,6 @@ const SWEEP_EVERY: Duration = Duration::from_secs(15);
 /// A client that continues its upload does so within this time. A stopping node does not wait longer than that.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
-/// If a copy was not written to for this long, its owner is asked whether the session still exists.
-const ASK_OWNER_AFTER: Duration = Duration::from_secs(30);
-
 /// The sessions that this node owns.
 pub(super) struct Sessions {
     table: Mutex<HashMap<Uuid, Arc<Session>>>,
@@ -110,7 +107,7 @@ impl Uploads {
         let pause = SWEEP_EVERY.min(self.blobs.config().upload_ttl / 2).max(Duration::from_millis(100));
         tasks.every("expired uploads", pause, self, |uploads| async move {
             uploads.sweep_sessions();
-            uploads.sweep_copies().await;
+            uploads.blobs.copies().expire(uploads.blobs.copy_stall());
             anyhow::Ok(())
         });
     }
@@ -123,26 +120,6 @@ impl Uploads {
         let (ended, open) = (before - table.len(), table.len());
         if ended > 0 {
             tracing::info!(ended, open, "ended expired upload sessions");
-        }
-    }
-
-    /// Removes copies whose session has ended, or whose owner is no longer a member.
-    async fn sweep_copies(&self) {
-        let members = self.blobs.consensus().members();
-        for upload in self.blobs.copies().idle(ASK_OWNER_AFTER.min(self.blobs.config().upload_ttl)) {
-            let owner = upload_id::owner(&upload);
-            let alive = match members.iter().find(|member| Some(member.id) == owner) {
-                None => false,
-                Some(owner) if owner.id == self.blobs.consensus().node_id() => false,
-                // An owner that does not respond may come back with its sessions. If not, the copies expire.
-                Some(owner) => self.blobs.peers().has_session(owner, upload).await.unwrap_or(true),
-            };
-            if !alive {
-                self.blobs.copies().remove(upload);
-            }
-        }
-        for upload in self.blobs.copies().idle(self.blobs.config().upload_ttl) {
-            self.blobs.copies().remove(upload);
         }
     }
 }

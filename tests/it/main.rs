@@ -12,6 +12,7 @@ mod clients;
 mod cluster;
 mod commands;
 mod conformance;
+mod copies;
 mod cosign;
 mod damaged_state;
 mod dev;

@@ -1,0 +1,97 @@
+//! Sends an upload to other nodes while it arrives, so that their disks work at the same time as ours.
+//!
+//! The nodes form chains: each one passes the bytes on to the next, so the link of the first node carries them only
+//! once (ADR 0016). A chain gets all bytes in one request, and then the seal. A chain that fails or falls behind is
+//! given up, and its nodes get the whole blob later.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_raft::{Member, NodeId};
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio_stream::wrappers::ReceiverStream;
+use uuid::Uuid;
+
+use super::Blobs;
+use crate::peer_client::Seal;
+
+/// How many pieces may wait for one chain. All chains and the local writer share their bytes.
+const QUEUED_PIECES: usize = 4;
+
+/// How long to wait for a chain whose queue is full: the first value, and the second for each of its nodes. So the
+/// node next to a slow one gives up first, and the rest of the chain stays intact.
+const PATIENCE: Duration = Duration::from_secs(1);
+const PATIENCE_EACH: Duration = Duration::from_millis(500);
+
+/// The copies of one upload on other nodes. They are discarded if this is dropped.
+#[derive(Default)]
+pub(crate) struct Fanout {
+    chains: Vec<Chain>,
+}
+
+struct Chain {
+    first: NodeId,
+    patience: Duration,
+    pieces: mpsc::Sender<Bytes>,
+    seal: oneshot::Sender<Seal>,
+    promise: JoinHandle<Option<u64>>,
+}
+
+impl Fanout {
+    /// Begins an empty copy on each of `nodes`. The first `direct` of them get the bytes from this node, and pass them
+    /// on to the others.
+    pub(crate) fn begin(blobs: &Blobs, upload: Uuid, nodes: &[Member], direct: usize) -> Self {
+        let chains = nodes.iter().take(direct).enumerate().map(|(at, first)| {
+            let next = nodes.iter().skip(at + direct).step_by(direct).map(|node| node.id).collect();
+            Chain::begin(blobs, upload, first.clone(), next)
+        });
+        Self { chains: chains.collect() }
+    }
+
+    /// Sends a piece to every chain, and gives up those that do not accept it in time.
+    pub(crate) async fn push(&mut self, piece: &Bytes) {
+        for chain in std::mem::take(&mut self.chains) {
+            match chain.pieces.send_timeout(piece.clone(), chain.patience).await {
+                Ok(()) if !chain.promise.is_finished() => self.chains.push(chain),
+                Err(mpsc::error::SendTimeoutError::Timeout(_)) => tracing::warn!(
+                    node_id = format!("{:012x}", chain.first),
+                    "a node is too slow to store its copy of an upload; it will get the blob later"
+                ),
+                // Its task has logged the reason.
+                Ok(()) | Err(mpsc::error::SendTimeoutError::Closed(_)) => {}
+            }
+        }
+    }
+
+    /// Turns the copies into durable blobs, in the background. Returns the promise of the first node of each chain.
+    pub(crate) fn seal(self, seal: Seal) -> Vec<(NodeId, JoinHandle<Option<u64>>)> {
+        let sealed = |chain: Chain| chain.seal.send(seal).is_ok().then_some((chain.first, chain.promise));
+        self.chains.into_iter().filter_map(sealed).collect()
+    }
+}
+
+impl Chain {
+    fn begin(blobs: &Blobs, upload: Uuid, first: Member, next: Vec<NodeId>) -> Self {
+        let ((pieces, queued), (seal, sealed)) = (mpsc::channel(QUEUED_PIECES), oneshot::channel());
+        let patience = PATIENCE + PATIENCE_EACH * u32::try_from(1 + next.len()).unwrap_or(1);
+        let (id, blobs, sealed) = (first.id, blobs.clone(), sealed.shared());
+        // Without a seal, the body ends with an error. That breaks the connection, so the node discards its copy.
+        let end = sealed.clone().into_stream().filter_map(async |seal| seal.err());
+        let body = ReceiverStream::new(queued).map(Ok).chain(end.map(|_| Err(ErrorKind::ConnectionAborted.into())));
+        let promise = tokio::spawn(async move {
+            let sent = blobs.peers().copy(&first, upload, &next, body, blobs.copy_stall()).await;
+            let promised = match sent {
+                Ok(()) => blobs.peers().seal(&first, upload, sealed.await.ok()?).await,
+                Err(_) if matches!(sealed.now_or_never(), Some(Err(_))) => return None,
+                Err(error) => Err(error),
+            };
+            promised
+                .inspect_err(|error| tracing::warn!(%error, %upload, "gave up the copy of an upload on another node"))
+                .ok()
+        });
+        Self { first: id, patience, pieces, seal, promise }
+    }
+}
