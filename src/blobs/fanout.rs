@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_raft::{Member, NodeId};
 use futures::{FutureExt as _, StreamExt as _};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use uuid::Uuid;
@@ -21,10 +21,19 @@ use crate::peer_client::Seal;
 /// How many pieces may wait for one chain. All chains and the local writer share their bytes.
 const QUEUED_PIECES: usize = 4;
 
-/// How long to wait for a chain whose queue is full: the first value, and the second for each of its nodes. So the
-/// node next to a slow one gives up first, and the rest of the chain stays intact.
-const PATIENCE: Duration = Duration::from_secs(1);
-const PATIENCE_EACH: Duration = Duration::from_millis(500);
+/// How long to wait for a chain of one node if its queue is full.
+const FULL_QUEUE_WAIT: Duration = Duration::from_millis(1500);
+
+/// How much longer to wait for each further node. So the node just before a slow one gives up first, and the part of
+/// the chain before it stays intact.
+const WAIT_PER_HOP: Duration = Duration::from_millis(500);
+
+/// The most chains that this node feeds at a time. Each holds connections and buffers on all its nodes, even while its
+/// session is idle. Further uploads are sent when they are complete.
+const CHAINS_MAX: usize = 256;
+
+/// The free part of [`CHAINS_MAX`].
+static ROOM: Semaphore = Semaphore::const_new(CHAINS_MAX);
 
 /// The copies of one upload on other nodes. They are discarded if this is dropped.
 #[derive(Default)]
@@ -44,7 +53,7 @@ impl Fanout {
     /// Begins an empty copy on each of `nodes`. The first `direct` of them get the bytes from this node, and pass them
     /// on to the others.
     pub(crate) fn begin(blobs: &Blobs, upload: Uuid, nodes: &[Member], direct: usize) -> Self {
-        let chains = nodes.iter().take(direct).enumerate().map(|(at, first)| {
+        let chains = nodes.iter().take(direct).enumerate().filter_map(|(at, first)| {
             let next = nodes.iter().skip(at + direct).step_by(direct).map(|node| node.id).collect();
             Chain::begin(blobs, upload, first.clone(), next)
         });
@@ -74,14 +83,16 @@ impl Fanout {
 }
 
 impl Chain {
-    fn begin(blobs: &Blobs, upload: Uuid, first: Member, next: Vec<NodeId>) -> Self {
+    fn begin(blobs: &Blobs, upload: Uuid, first: Member, next: Vec<NodeId>) -> Option<Self> {
+        let room = ROOM.try_acquire().ok()?;
         let ((pieces, queued), (seal, sealed)) = (mpsc::channel(QUEUED_PIECES), oneshot::channel());
-        let patience = PATIENCE + PATIENCE_EACH * u32::try_from(1 + next.len()).unwrap_or(1);
+        let patience = FULL_QUEUE_WAIT + WAIT_PER_HOP * u32::try_from(next.len()).unwrap_or(0);
         let (id, blobs, sealed) = (first.id, blobs.clone(), sealed.shared());
         // Without a seal, the body ends with an error. That breaks the connection, so the node discards its copy.
         let end = sealed.clone().into_stream().filter_map(async |seal| seal.err());
         let body = ReceiverStream::new(queued).map(Ok).chain(end.map(|_| Err(ErrorKind::ConnectionAborted.into())));
         let promise = tokio::spawn(async move {
+            let _room = room;
             let sent = blobs.peers().copy(&first, upload, &next, body, blobs.copy_stall()).await;
             let promised = match sent {
                 Ok(()) => blobs.peers().seal(&first, upload, sealed.await.ok()?).await,
@@ -92,6 +103,6 @@ impl Chain {
                 .inspect_err(|error| tracing::warn!(%error, %upload, "gave up the copy of an upload on another node"))
                 .ok()
         });
-        Self { first: id, patience, pieces, seal, promise }
+        Some(Self { first: id, patience, pieces, seal, promise })
     }
 }

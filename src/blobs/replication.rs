@@ -190,10 +190,15 @@ impl Replication {
         Err(BlobError::TooFewCopies.into())
     }
 
-    /// Counts a peer that seals its own copy of the upload.
-    pub(crate) fn expect(&mut self, node: NodeId, promise: JoinHandle<Option<u64>>) {
-        self.asked.push(node);
-        self.running.spawn(async move { (node, promise.await.ok().flatten()) });
+    /// Counts the peers that seal their own copies of the upload. If there are none, sends the file to all replicas.
+    pub(crate) fn expect(&mut self, promises: Vec<(NodeId, JoinHandle<Option<u64>>)>) {
+        if promises.is_empty() {
+            self.replicate_to(self.wanted.replicas.saturating_sub(1));
+        }
+        for (node, promise) in promises {
+            self.asked.push(node);
+            self.running.spawn(async move { (node, promise.await.ok().flatten()) });
+        }
     }
 
     /// The blob's size in bytes.

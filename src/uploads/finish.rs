@@ -104,9 +104,7 @@ impl Turn {
         };
         let size = file.writer.len();
         let mut replication = Replication::new(blobs, digest, size, ReplicaSource::File, wanted);
-        for (node, promise) in file.fanout.seal(Seal { digest, size, sums }) {
-            replication.expect(node, promise);
-        }
+        let promises = file.fanout.seal(Seal { digest, size, sums });
         match file.writer.seal(digest).await {
             Ok(_) => {}
             Err(SealError::Storage(error)) => return Err(error.into()),
@@ -117,6 +115,7 @@ impl Turn {
         }
         blobs.tally().stored(&digest);
         self.sealed(digest, size);
+        replication.expect(promises);
         Ok(replication)
     }
 

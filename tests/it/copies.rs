@@ -5,13 +5,20 @@ use bytes::Bytes;
 use chaos_tests::client::{Client, path_of};
 use chaos_tests::cluster::{Cluster, Node, Options};
 use chaos_tests::image::{random_bytes, sha256};
-use chaos_tests::nemesis::Paused;
 use chaos_tests::wait::until_ok;
+use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::fixture::{SOON, on_cluster_with};
 
 /// Each upload chooses which node comes first in its chain. With this many, both orders occur.
-const UPLOADS: usize = 16;
+const UPLOADS: usize = 12;
+
+/// The most chains that a node feeds.
+const CHAINS_MAX: usize = 256;
+
+/// What a node logs if a chain fails.
+const GIVEN_UP: &str = "gave up the copy";
 
 /// An open session that has all its bytes.
 struct Upload {
@@ -40,49 +47,102 @@ impl Upload {
     }
 }
 
+/// The steps share a cluster, because starting one takes longer than all of them.
 #[test]
-fn copies_follow_their_upload_and_a_node_that_hangs_holds_up_no_push() -> Result<()> {
+fn every_upload_gets_its_copies_whatever_happens_to_its_chain() -> Result<()> {
     // No copy is given up for its silence while this test runs.
     on_cluster_with(Options::with_args(["--body-timeout", "10m"]), async |cluster| {
         let owner = cluster.leader().await?;
         let others: Vec<_> = cluster.nodes().iter().filter(|node| node.name != owner.name).collect();
-        let client = cluster.client_of(owner);
         // Copies only go to nodes that the owner has heard from.
         cluster.settled(&[owner, others[0], others[1]], SOON).await?;
-
-        let cancelled = Upload::begin(&client).await?;
-        have_copies(cluster, &others, 1).await?;
-        client.delete(path_of(&cancelled.location)).await?.expect(&[204])?;
-        have_copies(cluster, &others, 0).await?;
-
-        let finished = Upload::begin(&client).await?;
-        have_copies(cluster, &others, 1).await?;
-        finished.finish(&client).await?;
-        // Only a seal ends a copy this soon, and one that is refused is logged.
-        have_copies(cluster, &others, 0).await?;
-        until_ok(SOON, "all nodes have the blob", async || {
-            others.iter().all(|node| finished.is_on(node)).then_some(()).context("a file is missing")
-        })
-        .await?;
-        ensure!(cluster.nodes().iter().all(|node| !node.log().contains("gave up the copy")), "a copy was not sealed");
-
-        let uploads = futures::future::try_join_all((0..UPLOADS).map(|_| Upload::begin(&client))).await?;
-        have_copies(cluster, &others, UPLOADS).await?;
-        let _paused = Paused::begin(&others[..1])?;
-        futures::future::try_join_all(uploads.iter().map(|upload| upload.finish(&client))).await?;
-        ensure!(uploads.iter().all(|upload| upload.is_on(others[1])), "acknowledged without a second copy");
-        ensure!(!owner.log().contains("gave up the copy"), "the pushes waited until the node was given up");
-        Ok(())
+        let nodes = Nodes { cluster, owner, client: cluster.client_of(owner), others };
+        nodes.copies_are_sealed_or_discarded_with_their_upload().await?;
+        nodes.a_discarded_chunk_ends_the_chain().await?;
+        nodes.idle_sessions_hold_a_limited_number_of_chains().await?;
+        nodes.a_node_that_hangs_or_dies_holds_up_no_push().await
     })
 }
 
-async fn have_copies(cluster: &Cluster, nodes: &[&Node], wanted: usize) -> Result<()> {
-    until_ok(SOON, &format!("each other node has {wanted} copies"), async || {
-        for node in nodes {
-            let copies = cluster.metric(node, "flotilla_upload_copies").await?;
-            ensure!(copies == wanted as f64, "{} has {copies}", node.name);
-        }
+struct Nodes<'a> {
+    cluster: &'a Cluster,
+    /// Has the sessions.
+    owner: &'a Node,
+    client: Client,
+    others: Vec<&'a Node>,
+}
+
+impl Nodes<'_> {
+    async fn copies_are_sealed_or_discarded_with_their_upload(&self) -> Result<()> {
+        let uploads = self.begin(2).await?;
+        self.have_copies(2).await?;
+        self.client.delete(path_of(&uploads[0].location)).await?.expect(&[204])?;
+        self.have_copies(1).await?;
+        uploads[1].finish(&self.client).await?;
+        self.have_copies(0).await?;
+        self.all_have(&uploads[1]).await?;
+        ensure!(self.cluster.nodes().iter().all(|node| !node.log().contains(GIVEN_UP)), "a seal was refused");
         Ok(())
-    })
-    .await
+    }
+
+    async fn a_discarded_chunk_ends_the_chain(&self) -> Result<()> {
+        let upload = Upload::begin(&self.client).await?;
+        self.have_copies(1).await?;
+        let surplus = Bytes::from_static(b"does not match the digest");
+        self.client.close_upload(&upload.location, &sha256(&upload.bytes), surplus).await?.expect(&[400])?;
+        self.have_copies(0).await?;
+        upload.finish(&self.client).await?;
+        self.all_have(&upload).await
+    }
+
+    async fn idle_sessions_hold_a_limited_number_of_chains(&self) -> Result<()> {
+        let idle = self.begin(CHAINS_MAX + 10).await?;
+        self.have_copies(CHAINS_MAX).await?;
+        let further = Upload::begin(&self.client).await?;
+        further.finish(&self.client).await?;
+        self.all_have(&further).await?;
+        self.have_copies(CHAINS_MAX).await?;
+        for upload in idle {
+            self.client.delete(path_of(&upload.location)).await?.expect(&[204])?;
+        }
+        self.have_copies(0).await
+    }
+
+    async fn a_node_that_hangs_or_dies_holds_up_no_push(&self) -> Result<()> {
+        let uploads = self.begin(2 * UPLOADS).await?;
+        self.have_copies(2 * UPLOADS).await?;
+        let (while_it_hangs, after_its_death) = uploads.split_at(UPLOADS);
+        let given_up = || self.owner.log().matches(GIVEN_UP).count();
+        let before = given_up();
+        self.others[0].pause()?;
+        try_join_all(while_it_hangs.iter().map(|upload| upload.finish(&self.client))).await?;
+        ensure!(given_up() == before, "the pushes waited until the node was given up");
+        self.others[0].kill();
+        try_join_all(after_its_death.iter().map(|upload| upload.finish(&self.client))).await?;
+        ensure!(uploads.iter().all(|upload| upload.is_on(self.others[1])), "acknowledged without a second copy");
+        Ok(())
+    }
+
+    /// One after the other, so that the load is too small to make a node look unreachable.
+    async fn begin(&self, count: usize) -> Result<Vec<Upload>> {
+        stream::iter(0..count).then(|_| Upload::begin(&self.client)).try_collect().await
+    }
+
+    async fn all_have(&self, upload: &Upload) -> Result<()> {
+        until_ok(SOON, "all nodes have the blob", async || {
+            self.others.iter().all(|node| upload.is_on(node)).then_some(()).context("a file is missing")
+        })
+        .await
+    }
+
+    async fn have_copies(&self, wanted: usize) -> Result<()> {
+        until_ok(SOON, &format!("each other node has {wanted} copies"), async || {
+            for node in &self.others {
+                let copies = self.cluster.metric(node, "flotilla_upload_copies").await?;
+                ensure!(copies == wanted as f64, "{} has {copies}", node.name);
+            }
+            Ok(())
+        })
+        .await
+    }
 }
