@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flotilla_raft::NodeId;
 use flotilla_raft::machine::Simulated;
-use flotilla_raft::network::{Call, Carrier};
+use flotilla_raft::network::{Call, CallError, Carrier};
 use flotilla_storage::{Log, Metadata};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -22,6 +22,9 @@ use crate::disk::state::OpenState;
 use crate::history::{EPOCH_MS, Event, History, Id};
 use crate::network::{Content, Message, Network, Response};
 use crate::power::Power;
+
+/// When the kernel ends a connection whose other side is gone. This is reqwest's `tcp_user_timeout`.
+const DEAD_CONNECTION: Duration = Duration::from_secs(30);
 
 /// The faults of a machine that outlast its processes.
 #[derive(Default)]
@@ -74,11 +77,12 @@ impl Carrier for Host {
         let (caller, answer) = oneshot::channel();
         self.send(to, Content::Request { node, call, body }, Some(caller));
         Box::pin(async {
-            match answer.await {
-                Ok(response) => response,
-                // Nobody tells the caller that a message was lost.
-                Err(_) => std::future::pending().await,
+            if let Ok(response) = answer.await {
+                return response;
             }
+            // Nobody tells the caller that a message was lost.
+            tokio::time::sleep(DEAD_CONNECTION).await;
+            Err(CallError::NoAnswer("connection timed out".into()))
         })
     }
 }
