@@ -20,6 +20,10 @@ use super::writer::StagingWriter;
 use crate::blocking::blocking;
 use crate::peer_client::Seal;
 
+/// Repair only waits for copies of at least this many bytes. Smaller ones cost little if they arrive twice, and under load
+/// there is always one on its way.
+const WORTH_WAITING_BYTES: u64 = 1 << 20;
+
 /// Why a copy could not be written or sealed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
@@ -50,7 +54,7 @@ pub(crate) struct UploadCopies {
     room: Arc<Semaphore>,
     /// Those that wait for their seal.
     complete: Mutex<HashMap<Uuid, UploadCopy>>,
-    /// When any of them was last written to.
+    /// When a large one was last written to.
     written: Mutex<Option<Instant>>,
 }
 
@@ -83,9 +87,9 @@ impl UploadCopies {
         self.complete.lock().retain(|_, copy| copy.completed.elapsed() < limit);
     }
 
-    /// Whether a copy was written to within `recent`.
-    pub(crate) fn is_arriving(&self, recent: Duration) -> bool {
-        self.written.lock().is_some_and(|at| at.elapsed() < recent)
+    /// Whether a large copy was written to within `recent`, which may be the blob of `size` bytes.
+    pub(crate) fn is_arriving(&self, size: u64, recent: Duration) -> bool {
+        size >= WORTH_WAITING_BYTES && self.written.lock().is_some_and(|at| at.elapsed() < recent)
     }
 }
 
@@ -113,7 +117,9 @@ impl Blobs {
             }
             onward.push(&piece).await;
             writer.write(piece).await?;
-            *copies.written.lock() = Some(Instant::now());
+            if writer.len() >= WORTH_WAITING_BYTES {
+                *copies.written.lock() = Some(Instant::now());
+            }
         }
         let length = writer.len();
         copies.complete.lock().insert(upload, UploadCopy { writer, onward, completed: Instant::now(), _room: room });

@@ -192,7 +192,7 @@ impl Repair {
         let missing = found.into_iter().filter(|(_, found)| *found == Presence::Missing);
         let missing: HashSet<Digest> = missing.map(|(digest, _)| digest).collect();
         for fresh in due {
-            let arriving = self.upkeep.blobs.copies().is_arriving(ARRIVING);
+            let arriving = self.upkeep.blobs.copies().is_arriving(fresh.size, ARRIVING);
             if missing.contains(&fresh.digest) && arriving && fresh.put_off < ARRIVING_TIMES {
                 self.fresh.push_back(Fresh { due: now + ARRIVING, put_off: fresh.put_off + 1, ..fresh });
             }
