@@ -18,6 +18,8 @@ struct Before {
     leaving: BTreeSet<Id>,
     /// Nodes that have been running since they were removed, and knew that they were members.
     removed: BTreeSet<Id>,
+    /// Nodes that have applied nothing since they started.
+    restarted: BTreeSet<Id>,
     down: BTreeSet<Id>,
     /// For each removal: the nodes that have been down ever since it was first asked for.
     down_during: BTreeMap<Id, BTreeSet<Id>>,
@@ -48,12 +50,16 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
                 before.down.remove(node);
                 // It may have lost what it had applied, and with it the knowledge that it was a member.
                 before.removed.remove(node);
+                before.restarted.insert(*node);
                 before.down_during.values_mut().for_each(|down| down.retain(|other| other != node));
                 let known = before.highest.entry(*node).or_default();
                 *known = (*known).max(*highest);
             }
             Event::Down(node) | Event::Exited { node, .. } => drop(before.down.insert(*node)),
-            Event::Applied { node, revision, .. } => drop(before.applied.insert(*node, *revision)),
+            Event::Applied { node, revision, .. } => {
+                before.applied.insert(*node, *revision);
+                before.restarted.remove(node);
+            }
             Event::DiskLost(node) => drop(before.leaving.insert(*node)),
             Event::RemovalAsked(node) => {
                 before.leaving.insert(*node);
@@ -73,7 +79,8 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
                         before.added.insert(node, (*revision, if is_founding { 0 } else { *at_ms }));
                     }
                 }
-                let removed = (&before.members.all() - &members.all()).into_iter().filter(|node| before.has_log(node));
+                let knew = |node: &Id| before.has_log(node) && !before.restarted.contains(node);
+                let removed = (&before.members.all() - &members.all()).into_iter().filter(knew);
                 before.removed.extend(removed.collect::<Vec<_>>());
                 before.members = members.clone();
             }

@@ -17,10 +17,12 @@ const FINAL_REFUSALS: u32 = 5;
 pub(super) fn check(events: &Events) -> Result<(), Violation> {
     let changes = final_changes(events)?;
     let end_ms = EPOCH_MS + events.last().map_or(0, |(at_ms, _)| *at_ms);
-    // The clock of a single voter is a majority.
-    let is_alone = |event: &Event| matches!(event, Event::Members { members, .. } if members.voters.len() == 1);
-    let had_one_voter = events.iter().any(|(_, event)| is_alone(event));
-    if let Some(early) = changes.iter().find(|change| change.time_ms > end_ms + AHEAD_MS && !had_one_voter) {
+    if let Some(early) = changes.iter().find(|change| change.time_ms > end_ms + AHEAD_MS) {
+        // The clock of a single voter is a majority. The history has then expired, so requests cannot be compared with it.
+        if events.iter().any(|(_, event)| matches!(event, Event::Members { members, .. } if members.voters.len() == 1))
+        {
+            return Ok(());
+        }
         let detail = format!("revision {} is {} s ahead", early.revision, (early.time_ms - end_ms) / 1000);
         return broken(end_ms - EPOCH_MS, "I21: one wrong clock does not advance the time of the state", detail);
     }
