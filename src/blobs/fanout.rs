@@ -1,6 +1,6 @@
 //! Sends an upload to other nodes while it arrives, so that their disks work at the same time as ours.
 //!
-//! The nodes form chains: each one passes the bytes on to the next, so the link of the first node carries them only
+//! The nodes form chains: each one passes the bytes on to the next, so the link of this node carries them only
 //! once (ADR 0016). A chain gets all bytes in one request, and then the seal. A chain that fails or falls behind is
 //! given up, and its nodes get the whole blob later.
 
