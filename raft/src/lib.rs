@@ -11,6 +11,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod actor;
+mod answer;
 pub mod command;
 pub mod consensus;
 #[cfg(test)]
@@ -38,9 +39,9 @@ pub mod wire;
 #[cfg(test)]
 mod wire_tests;
 
+pub use answer::{Answer, Collected, Outcome, Refusal};
 pub use command::{
-    Answer, Body, Collected, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Outcome, Proposal,
-    Pulled, Refusal, TagChange,
+    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange,
 };
 pub use consensus::{
     AppliedBlob, BlobCounts, Consensus, Options, ProposeError, RaftStatus, ReadError, Removal, RemoveError, Search,

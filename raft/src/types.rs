@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::command::{Answer, Proposal};
+use crate::answer::Answer;
+use crate::command::Proposal;
 use crate::member::{NodeId, NodeRecord};
 
 openraft::declare_raft_types!(

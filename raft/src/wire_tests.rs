@@ -12,9 +12,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
+use crate::answer::{Answer, Outcome, Refusal};
 use crate::command::{
-    Answer, Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Outcome, Proposal, Pulled,
-    Refusal, TagChange,
+    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange,
 };
 use crate::level::Levels;
 use crate::member::NodeRecord;

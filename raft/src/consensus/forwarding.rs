@@ -112,7 +112,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::command::{Answer, Command, Outcome};
+    use crate::answer::{Answer, Outcome};
+    use crate::command::Command;
 
     fn proposal(number: u64) -> Arc<Proposal> {
         let command = Command::Found { cluster_id: Uuid::nil() };

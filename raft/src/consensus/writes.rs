@@ -10,7 +10,8 @@ use uuid::Uuid;
 
 use super::{Consensus, ELECTION_LIMIT, ProposeError, RETRY_EACH};
 use crate::actor;
-use crate::command::{Answer, Command, Proposal};
+use crate::answer::Answer;
+use crate::command::{Command, Proposal};
 use crate::member::NodeId;
 use crate::network::{Call, CallError, ProposeReply};
 

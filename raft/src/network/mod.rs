@@ -15,7 +15,7 @@ pub(crate) use confirmed::Confirmed;
 pub(crate) use snapshot_copy::{COPY_SILENCE_MAX, CopyReply};
 pub(crate) use transport::Network;
 
-use crate::command::Answer;
+use crate::answer::Answer;
 use crate::level::Levels;
 use crate::member::{Member, NodeId, NodeRecord};
 

@@ -3,7 +3,7 @@
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::Registry;
-use crate::command::Refusal;
+use crate::answer::Refusal;
 use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{RepositoryRecord, RepositorySize, TotalSize};

@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::Registry;
-use crate::command::Answer;
+use crate::answer::Answer;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::{
     BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Place, Referrer,

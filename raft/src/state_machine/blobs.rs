@@ -3,7 +3,8 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Applied, State, keys, sizes, uses};
-use crate::command::{Body, Outcome, Refusal};
+use crate::answer::{Outcome, Refusal};
+use crate::command::Body;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, LinkRecord};
 use crate::rules::{MissingContent, PUSH_MS};

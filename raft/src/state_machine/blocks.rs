@@ -3,7 +3,7 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::{State, keys};
-use crate::command::Refusal;
+use crate::answer::Refusal;
 use crate::names::{DocumentName, RepositoryName};
 
 /// How many blocked digests one scan reads.

@@ -7,7 +7,8 @@ use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
 use super::{Applied, Reader, State, blocks, keys, long_rows};
-use crate::command::{DocumentChange, DocumentCondition, Outcome, Refusal};
+use crate::answer::{Outcome, Refusal};
+use crate::command::{DocumentChange, DocumentCondition};
 use crate::names::DocumentName;
 use crate::records::{DocumentVersion, RulesRecord, SpaceRecord};
 use crate::rules::{RuleSet, Rules, SpaceRules};

@@ -7,7 +7,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::uses::{drop_former, queue, queued_ms};
 use super::{Applied, State, blobs, blocks, history, keys, sizes};
-use crate::command::{Collected, Outcome};
+use crate::answer::{Collected, Outcome};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest};
 

@@ -6,7 +6,8 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::blobs::{bytes_missing, keep_body};
 use super::{Applied, State, blobs, blocks, history, keys, sizes, tags, uses};
-use crate::command::{Body, Collected, ManifestPut, Outcome, Refusal};
+use crate::answer::{Collected, Outcome, Refusal};
+use crate::command::{Body, ManifestPut};
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Changed, LinkRecord, ManifestRecord, Parents, Referrer};
 use crate::rules::MissingContent;

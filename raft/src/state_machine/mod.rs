@@ -37,7 +37,8 @@ pub(crate) use requests::WINDOW as REQUESTS_WINDOW;
 pub(crate) use sizes::{all_measured, exceeded, used};
 pub(crate) use state::{Requests, State};
 
-use crate::command::{Answer, Command, Outcome, Proposal, Refusal};
+use crate::answer::{Answer, Outcome, Refusal};
+use crate::command::{Command, Proposal};
 
 /// The result of a command: an outcome, or why nothing was changed.
 pub(crate) type Applied = Result<Result<Outcome, Refusal>, StorageError>;

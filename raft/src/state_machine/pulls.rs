@@ -1,7 +1,8 @@
 //! When manifests were last pulled.
 
 use super::{Applied, State, keys};
-use crate::command::{Outcome, Pulled};
+use crate::answer::Outcome;
+use crate::command::Pulled;
 
 /// Records pulls of manifests that exist.
 pub(super) fn record(state: &mut State<'_>, pulls: &[Pulled]) -> Applied {

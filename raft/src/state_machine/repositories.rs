@@ -3,7 +3,7 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Applied, State, blobs, blocks, history, keys, manifests, tags, uses};
-use crate::command::{Outcome, Refusal};
+use crate::answer::{Outcome, Refusal};
 use crate::names::{RepositoryName, Tag};
 use crate::records::ManifestRecord;
 

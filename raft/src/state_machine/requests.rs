@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 use super::journal::{REQUESTS, envelopes};
 use super::{Reader, Requests, State, garbage, keys};
-use crate::command::{Answer, Command, Proposal, Refusal};
+use crate::answer::{Answer, Refusal};
+use crate::command::{Command, Proposal};
 use crate::wire::{self, Kind};
 
 /// For how many log entries a request is remembered. This is far more than are written in the ten seconds during which

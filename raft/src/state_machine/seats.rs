@@ -1,7 +1,7 @@
 //! The commands that change the layout.
 
 use super::{Applied, State};
-use crate::command::{Outcome, Refusal};
+use crate::answer::{Outcome, Refusal};
 use crate::member::{NodeId, Seat};
 
 /// Sets the zone of a member, from its own configuration.

@@ -10,7 +10,7 @@
 use flotilla_storage::{Keyspace, StorageError};
 
 use super::{State, keys};
-use crate::command::Refusal;
+use crate::answer::Refusal;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Holders, RepositoryRecord, TotalSize};
 use crate::rules::{QUOTA_DEPTH, Quota, Rules};

@@ -11,7 +11,8 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::{Layout, Reader, keys, long_rows};
-use crate::command::{Proposal, Refusal};
+use crate::answer::Refusal;
+use crate::command::Proposal;
 use crate::level;
 use crate::member::NodeId;
 use crate::names::RepositoryName;

@@ -3,7 +3,8 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Applied, State, history, keys};
-use crate::command::{Condition, Outcome, Refusal, TagChange};
+use crate::answer::{Outcome, Refusal};
+use crate::command::{Condition, TagChange};
 use crate::names::{RepositoryName, Tag};
 use crate::records::TagRecord;
 

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Applied, State, history, keys};
-use crate::command::{Body, Outcome, Refusal};
+use crate::answer::{Outcome, Refusal};
+use crate::command::Body;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord, Parents};
 

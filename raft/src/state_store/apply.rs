@@ -11,7 +11,8 @@ use tokio::sync::{broadcast, watch};
 
 use super::checksum::{Checksum, Checksums};
 use super::{Applied, AppliedBlob, AppliedRow, Job, Progress, Work, progress_at};
-use crate::command::{Answer, Body, Content, Outcome};
+use crate::answer::{Answer, Outcome};
+use crate::command::{Body, Content};
 use crate::level::Levels;
 use crate::machine::{StateRows, spawn_thread};
 use crate::promises::{File, Promises};

@@ -1,0 +1,186 @@
+//! The answers to commands: what an accepted one did, and why another was refused.
+//!
+//! Encoded by position (bincode): variants and fields are appended, never inserted (`testdata/` pins the bytes).
+
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+
+use crate::member::NodeId;
+use crate::names::{DocumentName, RepositoryName, Tag};
+
+/// The answer to an applied command. Every node computes the same one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    /// The revision: the log index at which the command was applied. If it was proposed more than once, this is the
+    /// first.
+    pub revision: u64,
+    /// The result.
+    pub result: Result<Outcome, Refusal>,
+}
+
+/// The result of an accepted command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// There is nothing to add.
+    Done,
+    /// The blob was mounted.
+    Mounted {
+        /// Its size in bytes.
+        size: u64,
+    },
+    /// The result of a garbage collection.
+    Collected(Collected),
+    /// Only a part is done. Propose the command again to continue.
+    Unfinished,
+}
+
+/// What a garbage collection deleted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Collected {
+    /// Deleted manifests that history no longer needs.
+    pub manifests: u64,
+    /// Manifests that had been untagged for too long.
+    pub untagged: u64,
+    /// Blobs removed from their repositories.
+    pub links: u64,
+    /// Digests whose bytes are deleted on every node.
+    pub blobs: u64,
+    /// The size of one copy of these in bytes, without orphans.
+    pub bytes: u64,
+    /// Files that the state did not name.
+    pub orphans: u64,
+    /// Whether there was more to delete than fits into one entry.
+    pub more: bool,
+}
+
+/// Where a document is; 0 is the revision of a document that does not exist.
+fn is_at(revision: u64) -> String {
+    if revision == 0 { "does not exist yet".to_owned() } else { format!("is at revision {revision}") }
+}
+
+/// Why a command was refused and changed nothing. A refusal is an answer, not an error.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    /// The repository does not exist: it holds nothing.
+    #[error("repository not found")]
+    RepositoryUnknown,
+    /// The repository has no such manifest.
+    #[error("manifest not found in the repository")]
+    ManifestUnknown,
+    /// The repository has no such tag.
+    #[error("tag not found in the repository")]
+    TagUnknown,
+    /// The repository has no such blob. For a mount, this is the source repository.
+    #[error("blob not found in the repository")]
+    BlobUnknown,
+    /// The manifest names content that the repository does not hold. Lists all of it.
+    #[error("the manifest names content that the repository does not hold")]
+    ContentMissing(Vec<Digest>),
+    /// Fewer than `min_copies` of the holders are members that are not draining: copy the blob again, then retry.
+    #[error("too few copies of the content are on members that are not being drained")]
+    HoldersGone,
+    /// The bytes may have been collected after the holders promised them: ask the holders again, then retry.
+    #[error("the bytes may have been deleted by garbage collection in the meantime")]
+    PromiseExpired,
+    /// The proposal is older than the remembered request ids, so it may have been applied before.
+    #[error("the request is too old to tell whether it was applied before")]
+    RequestExpired,
+    /// The tag does not meet the condition of the change.
+    #[error("the condition is not met: {repository}:{tag} {}", match current {
+        Some(digest) => format!("points at {digest}"),
+        None => "does not exist".to_owned(),
+    })]
+    ConditionFailed {
+        /// The repository.
+        repository: RepositoryName,
+        /// The tag.
+        tag: Tag,
+        /// The manifest that the tag points at; `None` if the tag does not exist.
+        current: Option<Digest>,
+    },
+    /// A rule makes the tag immutable.
+    #[error("tag {tag} of {repository} is immutable (rule '{rule}')")]
+    TagImmutable {
+        /// The repository.
+        repository: RepositoryName,
+        /// The tag.
+        tag: Tag,
+        /// The rule's name.
+        rule: String,
+    },
+    /// No such document.
+    #[error("there is no document {name}")]
+    DocumentUnknown {
+        /// Its name.
+        name: DocumentName,
+    },
+    /// The document does not have the revision that the condition requires.
+    #[error("you expected another revision of {name}, which {}: get the current version and try again", is_at(*.current))]
+    DocumentChanged {
+        /// Its name.
+        name: DocumentName,
+        /// Its current revision; 0 if it does not exist.
+        current: u64,
+    },
+    /// The limit on the number of documents is reached.
+    #[error("there are {limit} documents, which is the limit: delete some first")]
+    DocumentsFull {
+        /// The limit.
+        limit: u32,
+    },
+    /// One of several changes was refused, so none was made.
+    #[error("changes[{number}]: {refusal}")]
+    InChange {
+        /// The position of that change, from 0.
+        number: u32,
+        /// Why it was refused.
+        refusal: Box<Refusal>,
+    },
+    /// The repository holds the manifest under another media type.
+    #[error("the repository holds this manifest as {media_type}; to change the type, delete it first")]
+    MediaTypeDiffers {
+        /// The media type that it has.
+        media_type: String,
+    },
+    /// No member has this id.
+    #[error("there is no such member")]
+    NodeUnknown,
+    /// Another member is being drained.
+    #[error("another node is being drained; only one can be drained at a time")]
+    OtherDraining {
+        /// The member that is being drained.
+        node: NodeId,
+    },
+    /// Draining this member would leave no other to take its blobs.
+    #[error("there is no other member to take its blobs")]
+    NobodyRemains,
+    /// The repository is being deleted.
+    #[error("the repository is being deleted: push again when it is gone")]
+    RepositoryDeleting,
+    /// A manifest names the blob, and would be incomplete without it.
+    #[error("a manifest in the repository names this blob: delete the manifest first")]
+    BlobInUse,
+    /// An index names the manifest, and would be incomplete without it.
+    #[error("an index in the repository names this manifest: delete the index first")]
+    ManifestInIndex,
+    /// The repositories would become larger than a quota allows.
+    #[error(
+        "the quota for {repositories} is {limit_bytes} bytes; {used_bytes} are in use, {needed_bytes} more are needed"
+    )]
+    QuotaExceeded {
+        /// The repositories of the quota.
+        repositories: String,
+        /// The largest size that they may have, in bytes.
+        limit_bytes: u64,
+        /// Their present size in bytes.
+        used_bytes: u64,
+        /// The size of what was refused, in bytes.
+        needed_bytes: u64,
+    },
+    /// A blocked manifest is kept as evidence.
+    #[error("{block} keeps a manifest in the repository as evidence: lift it with `flotilla unblock` first")]
+    Blocked {
+        /// The document that blocks it.
+        block: DocumentName,
+    },
+}

@@ -1,0 +1,83 @@
+//! A state in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use flotilla_storage::{PresentRows, StorageError};
+use uuid::Uuid;
+
+use crate::answer::Answer;
+use crate::command::{Command, Proposal};
+use crate::state_machine::{Layout, Reader, Requests, State, apply, load_rules};
+use crate::wire::{self, Kind};
+
+#[derive(Default)]
+pub(super) struct Memory {
+    pub(super) rows: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(super) index: u64,
+    pub(super) time_ms: u64,
+    /// Milliseconds that passed in addition to those between commands.
+    pub(super) waited_ms: u64,
+    pub(super) requests: Requests,
+}
+
+impl Reader for Memory {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        Ok(self.rows.get(key).cloned())
+    }
+
+    fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
+        let from = after.map_or(Bound::Included(prefix), Bound::Excluded);
+        let rows = self.rows.range::<[u8], _>((from, Bound::Unbounded)).take_while(|(key, _)| key.starts_with(prefix));
+        Ok(rows.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+}
+
+/// How a release applies an entry.
+pub(super) type Release = fn(&mut State<'_>, &Proposal) -> Result<Answer, StorageError>;
+
+impl Memory {
+    pub(super) fn apply(&mut self, proposals: &[Proposal]) -> Vec<Answer> {
+        self.apply_by(apply, proposals)
+    }
+
+    pub(super) fn apply_by(&mut self, release: Release, proposals: &[Proposal]) -> Vec<Answer> {
+        let members = BTreeSet::from([1, 2, 3]);
+        let rules = load_rules(self).expect("sound rows").into();
+        let mut requests = std::mem::take(&mut self.requests);
+        let mut state =
+            State::new(self, members, self.time_ms, rules, Layout::load(self).expect("a sound row"), &mut requests);
+        let mut answers = Vec::new();
+        let mut index = self.index;
+        for proposal in proposals {
+            index += 1;
+            state.set_index(index);
+            answers.push(release(&mut state, proposal).expect("sound rows"));
+        }
+        let (time_ms, rows) = (state.time_ms(), state.into_rows());
+        (self.index, self.time_ms, self.requests) = (index, time_ms, requests);
+        for (key, value) in rows {
+            match value {
+                Some(value) if value.len() > 4096 => panic!("the store takes no value of {} bytes", value.len()),
+                Some(value) => self.rows.insert(key, value),
+                None => self.rows.remove(&key),
+            };
+        }
+        answers
+    }
+
+    pub(super) fn one(&mut self, command: Command) -> Answer {
+        let proposal = Proposal {
+            request_id: Uuid::from_u128(u128::from(self.index) + 1000),
+            base_index: self.index,
+            time_ms: 1000 * (self.index + 1) + self.waited_ms,
+            actor: String::new(),
+            command,
+        };
+        self.apply(&[proposal]).remove(0)
+    }
+
+    pub(super) fn row<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
+        self.rows.get(key).map(|bytes| wire::decode(Kind::Row, bytes).expect("a sound row"))
+    }
+}

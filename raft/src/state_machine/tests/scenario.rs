@@ -1,0 +1,281 @@
+//! Reads and plays scenarios, which contain commands and their expected output.
+//!
+//! The files are `testdata/*.scenario`. A line that begins with `>` is a command, and the lines below it are the
+//! expected result. `UPDATE_SCENARIOS=1` rewrites the files; review the difference.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use flotilla_storage::{Algorithm, Digest};
+
+use super::memory::Memory;
+use crate::answer::Refusal;
+use crate::command::{Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Pulled, TagChange};
+use crate::records::{Candidate, DocumentVersion, RepositoryRecord, RepositorySize, TagRecord};
+use crate::state_machine::{Layout, Reader, keys};
+use crate::wire::{self, Kind};
+
+pub(super) fn digest(name: &str) -> Digest {
+    Digest::of(Algorithm::Sha256, name.as_bytes())
+}
+
+pub(super) fn body(word: &str) -> Body {
+    match word.strip_prefix("file:") {
+        Some(file) => {
+            let (holders, promised) = file.split_once('@').unwrap_or((file, "1000000"));
+            let holders = holders.split(',').map(|id| id.parse().expect("an id")).collect();
+            Body::File { holders, min_copies: 2, promised: promised.parse().expect("an index") }
+        }
+        None => Body::Inline(Bytes::copy_from_slice(word.as_bytes())),
+    }
+}
+
+/// `absent`, `present`, a manifest's name, or `-`.
+fn condition(word: Option<&&str>) -> Option<Condition> {
+    match *word? {
+        "-" => None,
+        "absent" => Some(Condition::Absent),
+        "present" => Some(Condition::Present),
+        name => Some(Condition::At(digest(name))),
+    }
+}
+
+/// A revision, `since:REVISION`, `first`, or `-`.
+fn at(word: &str) -> Option<DocumentCondition> {
+    match word {
+        "first" => Some(DocumentCondition::FirstOfKind),
+        word if word.starts_with("since:") => {
+            word["since:".len()..].parse().ok().map(DocumentCondition::UnchangedSince)
+        }
+        word => word.parse().ok().map(DocumentCondition::At),
+    }
+}
+
+/// `REPO:TAG=NAME|-[:CONDITION]`
+fn change(word: &str) -> TagChange {
+    let (place, change) = word.split_once('=').expect("a change");
+    let (repository, tag) = place.split_once(':').expect("a tag");
+    let (name, when) = change.split_once(':').unwrap_or((change, "-"));
+    TagChange {
+        repository: repository.parse().expect("a repository"),
+        tag: tag.parse().expect("a tag"),
+        digest: (name != "-").then(|| digest(name)),
+        condition: condition(Some(&when)),
+    }
+}
+
+/// `link REPO NAME BODY` (`file:HOLDERS[@PROMISED]` for a file) · `mount REPO NAME [FROM]` · `unlink REPO NAME` ·
+/// `put REPO NAME TAGS|- BLOBS|- [CHILDREN|- [CONDITION|- [SUBJECT [TYPE [MENTIONS]]]]]` · `delete-tag REPO TAG [CONDITION]` ·
+/// `delete-manifest REPO NAME` · `move CHANGE…` · `rules REVISION|- RULES` · `touch REPO NAME` ·
+/// `collect LIMIT [ORPHANS]` · `collect-untagged REPO NAMES` · `document NAME REVISION|- [TEXT]` ·
+/// `documents REVISION|first|- NAME=TEXT|-…` · `level LEVEL` · `delete-repository REPO` · `pull REPO NAME TIME` ·
+/// `space RULES` · `evict REPO NAME` · `release REPO NAMES` · `block NAME NAMES|-` · `fetch …` as `put …`
+pub(super) fn command(line: &str) -> Command {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let repository = words[1].split(':').next().and_then(|name| name.parse().ok());
+    let repository = repository.unwrap_or_else(|| "none".parse().expect("a repository"));
+    let list = |word: Option<&&str>| {
+        word.filter(|word| **word != "-").map_or_else(Vec::new, |word| word.split(',').map(digest).collect())
+    };
+    match words[0] {
+        "link" => Command::LinkBlob {
+            repository,
+            digest: digest(words[2]),
+            size: words[2].len() as u64,
+            body: body(words[3]),
+        },
+        "mount" => Command::MountBlob {
+            repository,
+            digest: digest(words[2]),
+            from: words.get(3).map(|from| from.parse().expect("a repository")),
+        },
+        "unlink" => Command::UnlinkBlob { repository, digest: digest(words[2]) },
+        "delete-tag" => {
+            Command::DeleteTag { repository, tag: words[2].parse().expect("a tag"), condition: condition(words.get(3)) }
+        }
+        "touch" => Command::TouchBlob { repository, digest: digest(words[2]) },
+        "collect-untagged" => Command::CollectUntagged { repository, digests: list(words.get(2)) },
+        "collect" => Command::Collect { orphans: list(words.get(2)), limit: words[1].parse().expect("a number") },
+        "rules" => {
+            let text = words[2..].join(" ");
+            let rules = Some(serde_json::from_str(&text).expect("rules"));
+            Command::ChangeDocuments {
+                changes: vec![DocumentChange { name: "settings".parse().expect("a name"), text: Some(text) }],
+                condition: at(words[1]),
+                rules,
+            }
+        }
+        "document" => {
+            let (name, text) = (words[1].parse().expect("a name"), words.get(3).map(|_| words[3..].join(" ")));
+            Command::ChangeDocuments {
+                changes: vec![DocumentChange { name, text }],
+                condition: at(words[2]),
+                rules: None,
+            }
+        }
+        "documents" => {
+            let changes = words[2..].iter().filter_map(|word| word.split_once('=')).map(|(name, text)| {
+                DocumentChange { name: name.parse().expect("a name"), text: (text != "-").then(|| text.into()) }
+            });
+            Command::ChangeDocuments { changes: changes.collect(), condition: at(words[1]), rules: None }
+        }
+        "place" => Command::PlaceNode { node: words[1].parse().expect("a node"), zone: words[2].into() },
+        "drain" => Command::DrainNode {
+            node: words[1].parse().expect("a node"),
+            draining: words[2].parse().expect("true or false"),
+        },
+        "level" => Command::RaiseLevel { level: words[1].parse().expect("a level") },
+        "delete-repository" => Command::DeleteRepository { repository },
+        "release" => {
+            Command::ReleaseBlobs(list(words.get(2)).into_iter().map(|blob| (repository.clone(), blob)).collect())
+        }
+        "block" => {
+            let name: crate::DocumentName = format!("block/{}", words[1]).parse().expect("a name");
+            let text = (words[2] != "-").then(|| words[2].into());
+            let changes = vec![DocumentChange { name: name.clone(), text }];
+            Command::ChangeBlocks {
+                changes,
+                condition: None,
+                rules: None,
+                space: None,
+                blocks: vec![(name, list(words.get(2)))],
+            }
+        }
+        "evict" => Command::EvictManifest { repository, digest: digest(words[2]) },
+        "pull" => Command::RecordPulls(vec![Pulled {
+            repository,
+            digest: digest(words[2]),
+            time_ms: words[3].parse().expect("a time"),
+        }]),
+        "space" => Command::ChangeRetention {
+            changes: vec![DocumentChange { name: "retention".parse().expect("a name"), text: Some("x".into()) }],
+            condition: None,
+            rules: None,
+            space: Box::new(serde_json::from_str(&words[1..].join(" ")).expect("rules")),
+        },
+        "move" => Command::MoveTags(words[1..].iter().map(|word| change(word)).collect()),
+        "delete-manifest" => Command::DeleteManifest { repository, digest: digest(words[2]) },
+        "fetch" => match command(&line.replacen("fetch", "put", 1)) {
+            Command::PutManifest(put) => Command::FetchManifest(put),
+            other => other,
+        },
+        "put" => Command::PutManifest(Box::new(ManifestPut {
+            repository,
+            digest: digest(words[2]),
+            media_type: words.get(8).unwrap_or(&"application/vnd.oci.image.manifest.v1+json").to_string(),
+            size: words[2].len() as u64,
+            body: body(words[2]),
+            tags: if words[3] == "-" {
+                Vec::new()
+            } else {
+                words[3].split(',').map(|tag| tag.parse().expect("a tag")).collect()
+            },
+            blobs: list(words.get(4)),
+            manifests: list(words.get(5)),
+            either: Vec::new(),
+            subject: words.get(7).map(|subject| digest(subject)),
+            artifact_type: None,
+            annotations: Vec::new(),
+            condition: condition(words.get(6)),
+            mentions: list(words.get(9)),
+        })),
+        other => panic!("no command {other}"),
+    }
+}
+
+fn transcript(scenario: &str) -> String {
+    let mut memory = Memory::default();
+    let mut names = BTreeMap::new();
+    let mut out = String::new();
+    for line in scenario.lines().filter(|line| line.starts_with('>') || line.starts_with('#') || line.is_empty()) {
+        let _ = writeln!(out, "{line}");
+        let Some(text) = line.strip_prefix('>') else { continue };
+        text.split([' ', ',', '=', ':']).for_each(|word| {
+            names.insert(digest(word).to_string(), word.to_owned());
+        });
+        if let Some(seconds) = text.strip_prefix("wait ") {
+            memory.waited_ms += seconds.parse::<u64>().expect("seconds") * 1000;
+            continue;
+        }
+        let answer = memory.one(command(text));
+        let _ = match &answer.result {
+            Ok(outcome) => writeln!(out, "{outcome:?} at {}", answer.revision),
+            Err(Refusal::ContentMissing(missing)) => writeln!(
+                out,
+                "refused: missing {:?}",
+                missing.iter().map(|digest| &names[&digest.to_string()]).collect::<Vec<_>>()
+            ),
+            Err(refusal) => writeln!(out, "refused: {refusal}"),
+        };
+        out.push_str(&listing(&memory, &names));
+    }
+    out
+}
+
+/// The contents of the state: each repository with its counts and tags.
+fn listing(memory: &Memory, names: &BTreeMap<String, String>) -> String {
+    let mut out = String::new();
+    for (key, value) in memory.scan(b"r", None, usize::MAX).expect("in memory") {
+        let name: crate::RepositoryName = String::from_utf8_lossy(&key[1..]).parse().expect("a name");
+        let record: RepositoryRecord = wire::decode(Kind::Row, &value).expect("a sound row");
+        let prefix = keys::tags(&name);
+        let tags = memory.scan(&prefix, None, usize::MAX).expect("in memory").into_iter().map(|(key, value)| {
+            let tag: TagRecord = wire::decode(Kind::Row, &value).expect("a sound row");
+            format!(
+                " {}→{}@{}",
+                String::from_utf8_lossy(&key[prefix.len()..]),
+                names[&tag.digest.to_string()],
+                tag.revision
+            )
+        });
+        let size = match record.size {
+            none if none == RepositorySize::default() => String::new(),
+            size => format!(" ({} bytes, {} shared)", size.bytes, size.shared_bytes),
+        };
+        let _ = writeln!(
+            out,
+            "  {name}: {} blobs, {} manifests{size}{}",
+            record.blobs,
+            record.manifests,
+            tags.collect::<String>()
+        );
+    }
+    let layout = Layout::load(memory).expect("a sound row");
+    for (node, seat) in &layout.seats {
+        let drained = if seat.draining { ", draining" } else { "" };
+        let _ = writeln!(out, "  node {node}: zone {}{drained}, layout {}", seat.zone, layout.revision);
+    }
+    let documents = keys::documents();
+    for (key, value) in memory.scan(&documents, None, usize::MAX).expect("in memory") {
+        let name: crate::DocumentName = keys::name_of_version(&key, documents.len()).expect("a name");
+        let revision = keys::revision_of_version(&key).expect("a revision");
+        let version: DocumentVersion = wire::decode(Kind::Row, &value).expect("a sound row");
+        // The effect of settings is visible in the rest.
+        if name.kind() != "settings" {
+            let _ = writeln!(out, "  {name}@{revision}: {}", version.text.as_deref().unwrap_or("deleted"));
+        }
+    }
+    for (key, _) in memory.scan(b"g", None, usize::MAX).expect("in memory") {
+        let (since_ms, candidate) = keys::parse_candidate(&key).expect("a candidate");
+        let what = match candidate {
+            Candidate::Former(repository, digest) => {
+                format!("former manifest {repository} {}", names[&digest.to_string()])
+            }
+            Candidate::Link(repository, digest) => format!("blob {repository} {}", names[&digest.to_string()]),
+            Candidate::Bytes(digest) => format!("bytes {}", names[&digest.to_string()]),
+        };
+        let _ = writeln!(out, "  unused since {since_ms}: {what}");
+    }
+    out
+}
+
+pub(super) fn check(name: &str) {
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(format!("{name}.scenario"));
+    let written = std::fs::read_to_string(&path).expect("a scenario");
+    let played = transcript(&written);
+    if std::env::var_os("UPDATE_SCENARIOS").is_some() {
+        std::fs::write(&path, &played).expect("written");
+    }
+    assert_eq!(played, written, "{}", path.display());
+}
