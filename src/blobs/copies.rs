@@ -1,5 +1,5 @@
-//! Copies of uploads that belong to other nodes. The bytes arrive in one request, while the client is still sending
-//! them to the owner. A second request seals the copy.
+//! Receives bytes from other nodes: whole blobs, and copies of their uploads. A copy arrives in one request, while the
+//! client is still sending it to the owner. A second request seals it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_raft::NodeId;
-use flotilla_storage::{SealError, StorageError};
+use flotilla_storage::{Digest, SealError, StorageError};
 use futures::Stream;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -20,7 +20,7 @@ use super::writer::StagingWriter;
 use crate::blocking::blocking;
 use crate::peer_client::Seal;
 
-/// Repair only waits for copies of at least this many bytes. Smaller ones cost little if they arrive twice, and under load
+/// Repair only waits for copies and blobs of at least this many bytes. Smaller ones cost little if they arrive twice, and under load
 /// there is always one on its way.
 const WORTH_WAITING_BYTES: u64 = 1 << 20;
 
@@ -54,7 +54,7 @@ pub(crate) struct UploadCopies {
     room: Arc<Semaphore>,
     /// Those that wait for their seal.
     complete: Mutex<HashMap<Uuid, UploadCopy>>,
-    /// When a large one was last written to.
+    /// When a large copy or blob was last written to.
     written: Mutex<Option<Instant>>,
 }
 
@@ -87,7 +87,7 @@ impl UploadCopies {
         self.complete.lock().retain(|_, copy| copy.completed.elapsed() < limit);
     }
 
-    /// Whether a large copy was written to within `recent`, which may be the blob of `size` bytes.
+    /// Whether a large copy or blob was written to within `recent`, which may be the blob of `size` bytes.
     pub(crate) fn is_arriving(&self, size: u64, recent: Duration) -> bool {
         size >= WORTH_WAITING_BYTES && self.written.lock().is_some_and(|at| at.elapsed() < recent)
     }
@@ -97,6 +97,20 @@ impl Blobs {
     /// How long the bytes of a copy may pause. The owner ends bodies that stall, so this is longer than its limit.
     pub(crate) fn copy_stall(&self) -> Duration {
         self.config().body_timeout * 2
+    }
+
+    /// Receives a whole blob and makes it durable. Returns this node's promise.
+    pub(crate) async fn receive_blob<S, E>(&self, digest: Digest, body: S) -> Result<u64, CopyError>
+    where
+        S: Stream<Item = Result<Bytes, E>> + Unpin,
+    {
+        let disk = self.disk().clone();
+        let mut writer = StagingWriter::new(blocking(move || disk.stage()).await??);
+        self.receive(self.pieces(body), &mut writer, &mut Fanout::default()).await?;
+        let promised = self.consensus().promises().promise(&digest);
+        writer.seal(digest).await?;
+        self.tally().stored(&digest);
+        Ok(promised)
     }
 
     /// Receives a copy, and passes it on to the chain `next`. Returns its length in bytes.
@@ -110,17 +124,7 @@ impl Blobs {
         let members = self.consensus().members();
         let next: Vec<_> = members.iter().filter(|member| next.contains(&member.id)).cloned().collect();
         let mut onward = Fanout::begin(self, upload, &next, 1);
-        let mut pieces = Pieces::new(body, self.copy_stall());
-        while let Some(piece) = pieces.next().await.transpose()? {
-            if writer.len() + piece.len() as u64 > self.config().max_blob_size.as_u64() {
-                return Err(CopyError::TooLarge);
-            }
-            onward.push(&piece).await;
-            writer.write(piece).await?;
-            if writer.len() >= WORTH_WAITING_BYTES {
-                *copies.written.lock() = Some(Instant::now());
-            }
-        }
+        self.receive(Pieces::new(body, self.copy_stall()), &mut writer, &mut onward).await?;
         let length = writer.len();
         copies.complete.lock().insert(upload, UploadCopy { writer, onward, completed: Instant::now(), _room: room });
         Ok(length)
@@ -134,6 +138,28 @@ impl Blobs {
         drop(copy.onward.seal(seal));
         copy.writer.seal_copy(seal.digest, seal.sums).await?;
         self.tally().stored(&seal.digest);
+        Ok(())
+    }
+
+    async fn receive<S, E>(
+        &self,
+        mut body: Pieces<S>,
+        writer: &mut StagingWriter,
+        onward: &mut Fanout,
+    ) -> Result<(), CopyError>
+    where
+        S: Stream<Item = Result<Bytes, E>> + Unpin,
+    {
+        while let Some(piece) = body.next().await.transpose()? {
+            if writer.len() + piece.len() as u64 > self.config().max_blob_size.as_u64() {
+                return Err(CopyError::TooLarge);
+            }
+            onward.push(&piece).await;
+            writer.write(piece).await?;
+            if writer.len() >= WORTH_WAITING_BYTES {
+                *self.copies().written.lock() = Some(Instant::now());
+            }
+        }
         Ok(())
     }
 }

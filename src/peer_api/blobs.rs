@@ -9,7 +9,7 @@ use flotilla_storage::{Digest, SealError, StorageError};
 use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::blobs::{BodyError, CopyError, Pieces, StagingWriter};
+use crate::blobs::{BodyError, CopyError};
 use crate::blocking::blocking;
 use crate::node::Node;
 use crate::peer_client::{OFFSET_HEADER, PROMISED_HEADER, Seal};
@@ -98,28 +98,10 @@ async fn size(node: &Node, digest: Digest) -> Result<Option<u64>, StorageError> 
 /// Stores a whole blob. 201 means that it is durable.
 pub(super) async fn put_blob(node: web::Data<Node>, path: web::Path<String>, payload: web::Payload) -> HttpResponse {
     let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
-    match receive(&node, digest, payload).await {
-        Ok(promised) => {
-            node.blobs.tally().stored(&digest);
-            HttpResponse::Created().insert_header((PROMISED_HEADER, promised)).finish()
-        }
+    match node.blobs.receive_blob(digest, payload.into_inner()).await {
+        Ok(promised) => HttpResponse::Created().insert_header((PROMISED_HEADER, promised)).finish(),
         Err(error) => refused(&error),
     }
-}
-
-async fn receive(node: &Node, digest: Digest, payload: web::Payload) -> Result<u64, CopyError> {
-    let (disk, limit) = (node.blobs.disk().clone(), node.config.max_blob_size.as_u64());
-    let mut writer = StagingWriter::new(blocking(move || disk.stage()).await??);
-    let mut pieces = Pieces::new(payload.into_inner(), node.config.body_timeout);
-    while let Some(piece) = pieces.next().await {
-        writer.write(piece?).await?;
-        if writer.len() > limit {
-            return Err(CopyError::TooLarge);
-        }
-    }
-    let promised = node.consensus.promises().promise(&digest);
-    writer.seal(digest).await?;
-    Ok(promised)
 }
 
 #[derive(Deserialize)]
