@@ -9,7 +9,7 @@ use chaos_tests::wait::until_ok;
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::fixture::{SOON, on_cluster_with};
+use crate::fixture::{RUNTIME, SOON, on_cluster_with};
 
 /// Each upload chooses which node comes first in its chain. With this many, both orders occur.
 const UPLOADS: usize = 12;
@@ -62,6 +62,39 @@ fn every_upload_gets_its_copies_whatever_happens_to_its_chain() -> Result<()> {
         nodes.idle_sessions_hold_a_limited_number_of_chains().await?;
         nodes.a_node_that_hangs_or_dies_holds_up_no_push().await
     })
+}
+
+#[test]
+fn three_required_copies_exist_at_the_acknowledgement_even_if_a_node_refuses_chains() -> Result<()> {
+    RUNTIME.block_on(async {
+        let mut cluster = Cluster::start(Options::with_args(["--min-copies", "3"])).await?;
+        let result = push_to_a_node_with_little_room(&mut cluster).await;
+        cluster.judged(result)
+    })
+}
+
+async fn push_to_a_node_with_little_room(cluster: &mut Cluster) -> Result<()> {
+    // A node accepts max-uploads × replicas copies, so this one accepts three.
+    let small = cluster.node_mut(2);
+    small.stop().await?;
+    small.set_argument("--max-uploads", "1");
+    small.restart()?;
+    let (owner, all): (_, Vec<_>) = (cluster.node(0), cluster.nodes().iter().collect());
+    cluster.settled(&all, SOON).await?;
+    let client = cluster.client_of(owner);
+    let mut uploads = Vec::new();
+    until_ok(SOON, "a copy is refused", async || {
+        uploads.push(Upload::begin(&client).await?);
+        ensure!(owner.log().contains(GIVEN_UP), "not among {} uploads", uploads.len());
+        Ok(())
+    })
+    .await?;
+    ensure!(cluster.metric(all[2], "flotilla_upload_copies").await? <= 3.0, "more copies than there is room for");
+    for upload in uploads.iter().rev() {
+        upload.finish(&client).await?;
+        ensure!(all.iter().all(|node| upload.is_on(node)), "acknowledged without all copies");
+    }
+    Ok(())
 }
 
 struct Nodes<'a> {
