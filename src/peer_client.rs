@@ -17,8 +17,12 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-/// A peer that does not accept a connection within this time counts as unreachable.
+/// How long to wait for a connection before the caller tries another peer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long to wait for a connection to the owner of an upload session, which no other peer can replace. The caller
+/// gives up sooner if the owner stops answering pings.
+const OWNER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for a request that does not read or write blobs.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,6 +95,7 @@ pub(crate) struct Seal {
 pub(crate) struct PeerClient {
     control: reqwest::Client,
     stream: reqwest::Client,
+    sessions: reqwest::Client,
 }
 
 impl PeerClient {
@@ -109,7 +114,7 @@ impl PeerClient {
         };
         // A body may take hours, so only the time without progress is limited. Each call does that itself.
         let (control, stream) = (builder().timeout(CONTROL_TIMEOUT).build()?, builder().build()?);
-        Ok(Self { control, stream })
+        Ok(Self { control, stream, sessions: builder().connect_timeout(OWNER_CONNECT_TIMEOUT).build()? })
     }
 
     /// The size in bytes of a blob that the peer holds durably, and its promise; `None` if it does not hold it.
@@ -280,7 +285,7 @@ impl PeerClient {
         headers: HeaderMap,
         body: Option<Body>,
     ) -> Result<Response, PeerError> {
-        let mut request = self.stream.request(method, self.upload_url(owner, target)).headers(headers);
+        let mut request = self.sessions.request(method, self.upload_url(owner, target)).headers(headers);
         if let Some(body) = body {
             request = request.body(body);
         }
