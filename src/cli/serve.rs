@@ -42,10 +42,11 @@ impl Serve {
     }
 }
 
-/// Hides log lines that need no action: openraft logs every heartbeat that a stopped node misses, and actix its threads and
-/// every client that tries TLS first. A filter that names these targets shows them anyway. `info,flotilla::requests=info` logs
-/// every request.
-const QUIET: &str = "openraft=error,actix_server=warn,actix_http::h1::dispatcher=off,flotilla::requests=off";
+/// Hides log lines that need no action: openraft logs every heartbeat that a stopped node misses and every call that
+/// arrives while this one stops, and actix its threads and every client that tries TLS first. A filter that names these
+/// targets shows them anyway. `info,flotilla::requests=info` logs every request.
+const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off,\
+                     actix_server=warn,actix_http::h1::dispatcher=off,flotilla::requests=off";
 
 fn start_log(config: &Config) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(format!("{QUIET},{}", config.log_level)).context("log_level")?;
