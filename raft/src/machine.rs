@@ -94,6 +94,23 @@ pub(crate) fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> 
     Ok(())
 }
 
+/// Runs `work` for all items at once, each on a thread of its own if there is one to be had. Blocks.
+pub(crate) fn map_at_once<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync) -> Vec<T> {
+    if simulated().is_some() {
+        return items.iter().map(work).collect();
+    }
+    let work = &work;
+    std::thread::scope(|scope| {
+        let spawn = |item| std::thread::Builder::new().spawn_scoped(scope, move || work(item)).map_err(|_| item);
+        let threads: Vec<_> = items.iter().map(spawn).collect();
+        let results = threads.into_iter().map(|thread| match thread {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(item) => work(item),
+        });
+        results.collect()
+    })
+}
+
 /// Works through a queue on a new thread, until the queue is closed.
 pub(crate) fn spawn_worker<J: Send + 'static>(
     name: &str,

@@ -144,6 +144,7 @@ impl StateStore {
         let store = open_state(dir)?;
         levels.check(stored_level(|key| store.get(key))?)?;
         let applied = Applied::load(|key| store.get(key))?;
+        tracing::info!("verifying the state; this takes longer the more tags there are");
         Checksum::verify(&store)?;
         let (progress, progress_seen) = watch::channel(progress_of(&applied, &store)?);
         let (blobs, _) = broadcast::channel(4096);

@@ -8,7 +8,7 @@ use flotilla_storage::{Keyspace, StorageError};
 use parking_lot::Mutex;
 
 use super::{Applied, stored_level};
-use crate::machine::StateRows;
+use crate::machine::{StateRows, map_at_once};
 use crate::state_machine::{keys, long_rows};
 use crate::wire::{self, Kind};
 
@@ -82,24 +82,26 @@ impl Checksum {
     /// # Errors
     /// Damaged data.
     pub(crate) fn of(store: &StateRows) -> Result<Self, StorageError> {
+        // Pages are scattered over the file, so a single reader would mostly wait for the disk.
+        let parts = map_at_once(&Keyspace::ALL, |space| Self::of_keyspace(store, *space));
+        parts.into_iter().try_fold(Self::default(), |sum, part| Ok(Self(sum.0.wrapping_add(part?.0))))
+    }
+
+    fn of_keyspace(store: &StateRows, space: Keyspace) -> Result<Self, StorageError> {
         let (own, own_parts) =
             ([keys::applied(), keys::checksum(), keys::snapshot_marker()], long_rows::parts_of(&keys::applied()));
         let counts = |key: &Vec<u8>| !own.contains(key) && !key.starts_with(&own_parts);
-        let mut checksum = Self::default();
-        for space in Keyspace::ALL {
-            let (prefix, mut after) = ([space.prefix()], None::<Vec<u8>>);
-            loop {
-                let rows = store.scan(&prefix, after.as_deref(), PAGE)?;
-                for (key, value) in rows.iter().filter(|(key, _)| counts(key)) {
-                    checksum.replace(key, None, Some(value));
-                }
-                match rows.into_iter().last() {
-                    Some((last, _)) => after = Some(last),
-                    None => break,
-                }
+        let (mut checksum, mut after) = (Self::default(), None::<Vec<u8>>);
+        loop {
+            let rows = store.scan(&[space.prefix()], after.as_deref(), PAGE)?;
+            for (key, value) in rows.iter().filter(|(key, _)| counts(key)) {
+                checksum.replace(key, None, Some(value));
+            }
+            match rows.into_iter().last() {
+                Some((last, _)) => after = Some(last),
+                None => return Ok(checksum),
             }
         }
-        Ok(checksum)
     }
 
     /// Changes a row.
