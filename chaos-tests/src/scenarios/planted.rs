@@ -12,7 +12,7 @@ const BUGS: [(&str, &[&str], &[&str]); 7] = [
     ("AcknowledgeBeforeSync", &["crash", "--times", "3"], &["the end of the log is missing"]),
     ("ReadWithoutBarrier", &["run", "--minutes", "3"], &["stale read"]),
     ("ServeUnverified", &["damage"], &["wrong bytes"]),
-    ("ForgetVote", &["run", "--minutes", "3"], &["catching up", "panicked"]),
+    ("ForgetVote", &["run", "--minutes", "3"], &["catching up", "panicked", "inverted log order"]),
     ("CollectWithoutGrace", &["garbage"], &["too few nodes can be reached"]),
     ("SkipRow", &["catch-up"], &["internal error", "tags, ", "the state of this node is wrong"]),
     ("ApplyDifferently", &["upgrade"], &["the state of this node is wrong", "the nodes have different states"]),
