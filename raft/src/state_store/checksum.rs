@@ -84,7 +84,9 @@ impl Checksum {
     pub(crate) fn of(store: &StateRows) -> Result<Self, StorageError> {
         // Pages are scattered over the file, so a single reader would mostly wait for the disk.
         let parts = map_at_once(&Keyspace::ALL, |space| Self::of_keyspace(store, *space));
-        parts.into_iter().try_fold(Self::default(), |sum, part| Ok(Self(sum.0.wrapping_add(part?.0))))
+        let sum = parts.into_iter().try_fold(0, |sum: u64, part| part.map(|part| sum.wrapping_add(part.0)));
+        // The reader that finds damage closes the store. The others only get `Closed`, which hides the reason.
+        sum.map(Self).map_err(|problem| store.busy_for().err().unwrap_or(problem))
     }
 
     fn of_keyspace(store: &StateRows, space: Keyspace) -> Result<Self, StorageError> {
