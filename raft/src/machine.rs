@@ -94,7 +94,7 @@ pub(crate) fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> 
     Ok(())
 }
 
-/// Runs `work` for all items at once, each on a thread of its own if there is one to be had. Blocks.
+/// Runs `work` for all items at once, each on its own thread, or on this one if none can be started. Blocks.
 pub(crate) fn map_at_once<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync) -> Vec<T> {
     if simulated().is_some() {
         return items.iter().map(work).collect();

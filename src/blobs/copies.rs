@@ -20,8 +20,8 @@ use super::writer::StagingWriter;
 use crate::blocking::blocking;
 use crate::peer_client::Seal;
 
-/// Repair only waits for copies and blobs of at least this many bytes. Smaller ones cost little if they arrive twice, and under load
-/// there is always one on its way.
+/// Repair only waits for copies and blobs of at least this many bytes. Smaller ones cost little if they arrive twice, and
+/// under load there is always one on its way.
 const WORTH_WAITING_BYTES: u64 = 1 << 20;
 
 /// Why a copy could not be written or sealed.
@@ -87,7 +87,7 @@ impl UploadCopies {
         self.complete.lock().retain(|_, copy| copy.completed.elapsed() < limit);
     }
 
-    /// Whether a large copy or blob was written to within `recent`, which may be the blob of `size` bytes.
+    /// Whether a blob of `size` bytes may be arriving: it is large, and a large copy or blob was written to within `recent`.
     pub(crate) fn is_arriving(&self, size: u64, recent: Duration) -> bool {
         size >= WORTH_WAITING_BYTES && self.written.lock().is_some_and(|at| at.elapsed() < recent)
     }

@@ -34,7 +34,7 @@ impl Reader for Memory {
 }
 
 /// How a release applies an entry.
-pub(super) type Release = fn(&mut State<'_>, &Proposal) -> Result<Answer, StorageError>;
+type Release = fn(&mut State<'_>, &Proposal) -> Result<Answer, StorageError>;
 
 impl Memory {
     pub(super) fn apply(&mut self, proposals: &[Proposal]) -> Vec<Answer> {
