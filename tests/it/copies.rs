@@ -85,7 +85,8 @@ async fn push_to_a_node_with_little_room(cluster: &mut Cluster) -> Result<()> {
     let mut uploads = Vec::new();
     until_ok(SOON, "a copy is refused", async || {
         uploads.push(Upload::begin(&client).await?);
-        ensure!(owner.log().contains(GIVEN_UP), "not among {} uploads", uploads.len());
+        let is_refusal = |line: &str| line.contains(GIVEN_UP) && line.contains("429 Too Many Requests");
+        ensure!(owner.log().lines().any(is_refusal), "not among {} uploads", uploads.len());
         Ok(())
     })
     .await?;

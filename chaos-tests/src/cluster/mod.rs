@@ -322,10 +322,15 @@ impl Cluster {
             .with_context(|| format!("/api/v1/cluster of {}: {}", node.name, reply.text()))
     }
 
-    /// Waits until these nodes, by the word of the first of them, have all blobs that they should have and no others.
+    /// Waits until these nodes are ready and, according to the first of them, have all blobs that they should have and no
+    /// others.
     pub async fn settled(&self, nodes: &[&Node], within: Duration) -> anyhow::Result<Status> {
         let asked = nodes.first().context("a node to ask")?;
         until_ok(within, "all blobs are where they belong", async || {
+            // Just after a restart, the others still report what the previous process told them.
+            for node in nodes {
+                self.client_of(node).get("/readyz").await?.expect(&[200])?;
+            }
             let status = self.status(asked).await?;
             for node in nodes {
                 let member = status.member(&node.name).with_context(|| format!("{} is no member", node.name))?;
