@@ -21,6 +21,8 @@ dev: ## Build Flotilla and run three nodes on this machine (ARGS='--nodes 5 --po
 
 # Tests often wait for an election or a timeout, so one more thread than processors keeps them busy.
 test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
+# The backtrace of an error shows little but the async runtime, and pushes the message out of a shortened log.
+test: export RUST_LIB_BACKTRACE = 0
 test: check ## Run all checks and tests, as CI does. Never edits files
 # This also builds the program that the tests start.
 	$(call timed,cargo test --workspace --no-default-features --locked)
