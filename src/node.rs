@@ -82,16 +82,23 @@ impl Node {
         let (uploads, upkeep) =
             (Uploads::new(blobs.clone()), Upkeep::new(blobs.clone(), documents.clone(), installation.clone()));
         let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone(), documents.clone()));
-        let fetcher = Fetcher::new(oci.clone(), upkeep.clone());
+        let fetcher = Fetcher::new(blobs.clone(), oci.clone(), upkeep.clone());
         let needs_login = config.auth != Auth::Off;
         let issuer = kubernetes.clone().filter(|_| needs_login);
         let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), needs_login, issuer);
-        let admission = Arc::new(Admission::new(oci.clone(), documents.clone(), readiness.clone(), fetcher.clone()));
+        let admission = Arc::new(Admission::new(
+            config.clone(),
+            consensus.clone(),
+            oci.clone(),
+            documents.clone(),
+            readiness.clone(),
+            fetcher.clone(),
+        ));
         let tls = certificates.clients.clone();
         let guard =
             Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
         Self {
-            running: Running::new(oci.clone(), fetcher.clone(), admission.clone(), kubernetes),
+            running: Running::new(blobs.clone(), oci.clone(), fetcher.clone(), admission.clone(), kubernetes),
             admission,
             guard: Data::new(guard),
             problems: Problems::default(),

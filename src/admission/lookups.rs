@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actix_web::web;
 use bytes::Bytes;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{Consensus, RepositoryName, Tag};
 use flotilla_storage::Digest;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -28,6 +28,7 @@ const LATE: &str = "the upstream or the node that stores them did not answer in 
 
 /// The lookups for one decision, or for one list of them.
 pub(crate) struct Lookups {
+    consensus: Consensus,
     oci: Arc<Oci>,
     fetcher: Fetcher,
     /// Decisions are made on a blocking thread, which waits for this runtime.
@@ -48,6 +49,7 @@ impl Lookups {
     /// Lookups that end within this time.
     pub(super) fn within(admission: &Admission, limit: Duration) -> Self {
         Self {
+            consensus: admission.consensus.clone(),
             oci: admission.oci.clone(),
             fetcher: admission.fetcher.clone(),
             runtime: Handle::current(),
@@ -134,7 +136,7 @@ impl Lookups {
             self.wait(async {
                 let fetched = self.fetcher.fetch_signatures(repository, subject).await;
                 // Another node may have stored them, so without the barrier it is unknown whether there are any.
-                let caught_up = self.oci.consensus.read_barrier().await;
+                let caught_up = self.consensus.read_barrier().await;
                 fetched.map_err(|error| error.to_string())?;
                 caught_up.map_err(|error| error.to_string())
             })

@@ -68,8 +68,14 @@ fn own_names(config: &Config) -> Vec<String> {
 }
 
 impl Admission {
-    pub(crate) fn new(oci: Arc<Oci>, in_force: InForce, readiness: Readiness, fetcher: Fetcher) -> Self {
-        let (consensus, config) = (oci.consensus.clone(), oci.config.clone());
+    pub(crate) fn new(
+        config: Arc<Config>,
+        consensus: Consensus,
+        oci: Arc<Oci>,
+        in_force: InForce,
+        readiness: Readiness,
+        fetcher: Fetcher,
+    ) -> Self {
         let documents = documents::Documents::new(in_force, config.admission.policies.is_some(), own_names(&config));
         Self {
             consensus,

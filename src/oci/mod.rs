@@ -53,14 +53,10 @@ const EXAMINE_MEMORY: usize = 12;
 
 /// What the handlers of the Distribution API share.
 pub(crate) struct Oci {
-    /// Proposes changes, and reads the applied state.
-    pub(crate) consensus: Consensus,
-    /// The bytes of blobs.
-    pub(crate) blobs: Blobs,
-    /// The upload sessions.
-    pub(crate) uploads: Uploads,
-    /// The node's configuration.
-    pub(crate) config: Arc<Config>,
+    consensus: Consensus,
+    blobs: Blobs,
+    uploads: Uploads,
+    config: Arc<Config>,
     in_force: InForce,
     hot: content::HotBodies,
     pulls: Pulls,

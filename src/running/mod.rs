@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::Tasks;
+use flotilla_raft::{Consensus, Tasks};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use prometheus_client::metrics::family::Family;
@@ -17,6 +17,8 @@ use prometheus_client::registry::Registry;
 
 use crate::admission::Admission;
 use crate::admission::preview::{Assumption, Placed};
+use crate::blobs::Blobs;
+use crate::config::Config;
 use crate::documents::Document;
 use crate::documents::image_reference::ImageReference;
 use crate::http::error::{Code, HttpError};
@@ -34,6 +36,10 @@ const COUNT_EVERY: Duration = Duration::from_secs(10 * 60);
 /// Answers questions about what runs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Running {
+    config: Arc<Config>,
+    consensus: Consensus,
+    blobs: Blobs,
+    /// Reads manifests.
     oci: Arc<Oci>,
     fetcher: Fetcher,
     admission: Arc<Admission>,
@@ -44,17 +50,19 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) fn new(
+        blobs: Blobs,
         oci: Arc<Oci>,
         fetcher: Fetcher,
         admission: Arc<Admission>,
         kubernetes: Option<Kubernetes>,
     ) -> Self {
-        Self { oci, fetcher, admission, kubernetes, counted: Arc::default() }
+        let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
+        Self { config, consensus, blobs, oci, fetcher, admission, kubernetes, counted: Arc::default() }
     }
 
     /// Keeps the metric up to date. Only the chart is sure to have granted the permissions.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        if self.is_connected() && self.oci.config.kubernetes_release.is_some() {
+        if self.is_connected() && self.config.kubernetes_release.is_some() {
             tasks.every("running images", COUNT_EVERY, self, |this| async move {
                 if this.leads() { this.images(&[]).await.map(drop) } else { Ok(()) }
             });
@@ -73,7 +81,7 @@ impl Running {
     }
 
     fn leads(&self) -> bool {
-        self.oci.consensus.leader() == Some(self.oci.consensus.node_id())
+        self.consensus.leader() == Some(self.consensus.node_id())
     }
 
     /// Whether this node knows a Kubernetes cluster.
@@ -91,7 +99,7 @@ impl Running {
     /// # Errors
     /// 404 without Kubernetes, 503 if it does not answer or refuses.
     pub(crate) async fn survey(&self) -> Result<Survey, HttpError> {
-        self.kubernetes()?.survey(self.oci.config.kubernetes_release.as_deref()).await.map_err(unknown)
+        self.kubernetes()?.survey(self.config.kubernetes_release.as_deref()).await.map_err(unknown)
     }
 
     /// The platforms of the machines. A cluster that has none at the moment most likely gets those of this node.
@@ -109,7 +117,7 @@ impl Running {
         let (mut survey, platforms) = (self.survey().await?, self.platforms().await?);
         survey.mirrored.extend(mirrored.iter().cloned());
         let (placed, rules) = (placed(&survey), self.admission.image_rules().await?);
-        let revision = self.oci.consensus.applied_index();
+        let revision = self.consensus.applied_index();
         let refusals = self.admission.refusals(placed.clone(), Assumption::Offline).await?;
         let mut images = Vec::with_capacity(survey.images.len());
         for (text, usage) in &survey.images {

@@ -57,7 +57,7 @@ impl Running {
         image: &ImageReference,
         platforms: &[Platform],
     ) -> Result<Option<String>, HttpError> {
-        let registry = self.oci.consensus.registry();
+        let registry = self.consensus.registry();
         let tagged = image.tag.as_ref().map(|tag| registry.tag(repository, tag)).transpose()?.flatten();
         let Some(digest) = image.digest.or(tagged.map(|tag| tag.digest)) else {
             return Ok(Some("the tag is not stored here".to_owned()));
@@ -88,14 +88,14 @@ impl Running {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Option<&'static str>, HttpError> {
-        let (registry, repository, digest) = (self.oci.consensus.registry().clone(), repository.clone(), *digest);
+        let (registry, repository, digest) = (self.consensus.registry().clone(), repository.clone(), *digest);
         // Each row is read quickly, but a report reads those of all layers of all images, and would not yield in between.
         let blobs = match blocking_http(move || linked_blobs(&registry, &repository, &digest)).await? {
             Ok(blobs) => blobs,
             Err(lack) => return Ok(Some(lack)),
         };
         for blob in &blobs {
-            if !self.oci.blobs.is_available(blob).await? {
+            if !self.blobs.is_available(blob).await? {
                 return Ok(Some(NO_LAYER));
             }
         }

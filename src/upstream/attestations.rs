@@ -66,7 +66,7 @@ impl Fetcher {
     }
 
     async fn complete(&self, cached: &Cached, pulled: Digest) -> Result<(), RemoteError> {
-        let registry = self.0.oci.consensus.registry();
+        let registry = self.0.consensus.registry();
         let is_index =
             registry.manifest(&cached.repository, &pulled)?.is_some_and(|record| !record.manifests.is_empty());
         // cosign signs the index, not its platforms.
@@ -122,13 +122,13 @@ impl Fetcher {
             return Ok(false);
         }
         // Another node may have stored the image a moment ago.
-        let _ = self.0.oci.consensus.read_barrier().await;
+        let _ = self.0.consensus.read_barrier().await;
         let subject = match reference {
             Reference::Tag(tag) => tag.companion_of(),
             Reference::Digest(_) => digest_in(&manifest["subject"]["digest"]),
         };
         if let Some(subject) = subject
-            && self.0.oci.consensus.registry().manifest(&cached.repository, &subject)?.is_some()
+            && self.0.consensus.registry().manifest(&cached.repository, &subject)?.is_some()
         {
             return Ok(true);
         }

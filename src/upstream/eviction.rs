@@ -48,13 +48,13 @@ struct Unneeded {
 impl Fetcher {
     /// Whether an image of this size in bytes fits into the quotas of its repository if nothing else is there.
     pub(super) fn could_hold(&self, cached: &Cached, size: u64) -> bool {
-        self.0.oci.consensus.rules().quotas(&cached.repository).all(|quota| size <= quota.bytes)
+        self.0.consensus.rules().quotas(&cached.repository).all(|quota| size <= quota.bytes)
     }
 
     /// Makes sure that a repository may hold `size` bytes more, for the manifest or blob `needed`. Returns whether that is
     /// possible.
     pub(super) async fn make_room(&self, cached: &Cached, needed: &Digest, size: u64) -> Result<bool, StorageError> {
-        let (registry, rules) = (self.0.oci.consensus.registry(), self.0.oci.consensus.rules());
+        let (registry, rules) = (self.0.consensus.registry(), self.0.consensus.rules());
         let mut quotas: Vec<_> = rules.quotas(&cached.repository).collect();
         let lacks = |quota: &Quota, size: u64| {
             Ok::<_, StorageError>(registry.used_bytes(quota, &cached.repository)?.saturating_add(size) > quota.bytes)
@@ -68,7 +68,7 @@ impl Fetcher {
             let mut full = self.0.full.lock().await;
             let is_full = |(name, since): &(String, Instant)| *name == quota.repositories && since.elapsed() < FULL_FOR;
             let is_known = full.as_ref().is_some_and(is_full);
-            let mut is_useful = !is_known && self.0.oci.consensus.level() >= FETCHED_LEVEL;
+            let mut is_useful = !is_known && self.0.consensus.level() >= FETCHED_LEVEL;
             let wanted = size.max(quota.bytes / FREED_PART);
             while is_useful && lacks(quota, wanted)? {
                 is_useful = false;
@@ -109,7 +109,7 @@ impl Fetcher {
         };
         let fetcher = self.clone();
         blocking(move || {
-            let registry = fetcher.0.oci.consensus.registry();
+            let registry = fetcher.0.consensus.registry();
             let (mut oldest, mut last) = (BinaryHeap::new(), None::<RepositoryName>);
             let (mut kept, mut indexes) = (in_use.manifests(registry)?, HashMap::new());
             loop {
@@ -144,7 +144,7 @@ impl Fetcher {
 
     /// The size of everything that these images name, in bytes.
     fn bytes_of(&self, images: &[Unneeded]) -> Result<u64, StorageError> {
-        let (registry, mut blobs) = (self.0.oci.consensus.registry(), HashMap::new());
+        let (registry, mut blobs) = (self.0.consensus.registry(), HashMap::new());
         for Unneeded { repository, digest, .. } in images {
             let Some(record) = registry.manifest(repository, digest)? else { continue };
             blobs.insert((repository, *digest), record.size);
@@ -157,7 +157,7 @@ impl Fetcher {
     /// Adds the images with an immutable tag or one that somebody set here, those of each platform, and the signatures of
     /// images that are here.
     fn keep_tagged(&self, repository: &RepositoryName, kept: &mut Images) -> Result<(), StorageError> {
-        let (registry, rules) = (self.0.oci.consensus.registry(), self.0.oci.consensus.rules());
+        let (registry, rules) = (self.0.consensus.registry(), self.0.consensus.rules());
         let mut last = None;
         loop {
             let page = registry.tag_records(repository, last.as_ref(), PAGE)?;
@@ -179,7 +179,7 @@ impl Fetcher {
 
     /// Whether the image is here that something is attached to. Then that stays: it is evicted after the image.
     fn is_here(&self, repository: &RepositoryName, subject: Option<Digest>) -> Result<bool, StorageError> {
-        let registry = self.0.oci.consensus.registry();
+        let registry = self.0.consensus.registry();
         subject.map_or(Ok(false), |subject| Ok(registry.manifest(repository, &subject)?.is_some()))
     }
 
@@ -193,7 +193,7 @@ impl Fetcher {
         indexes: &mut HashMap<(RepositoryName, Digest), u64>,
         mut each: impl FnMut(Unneeded),
     ) -> Result<(), StorageError> {
-        let (registry, mut last) = (self.0.oci.consensus.registry(), None);
+        let (registry, mut last) = (self.0.consensus.registry(), None);
         loop {
             let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;
             for (digest, record) in &page {
@@ -222,7 +222,7 @@ impl Fetcher {
 
     /// Returns whether the image was deleted.
     async fn evict(&self, Unneeded { repository, digest, .. }: Unneeded) -> bool {
-        let consensus = &self.0.oci.consensus;
+        let consensus = &self.0.consensus;
         loop {
             let command = Command::EvictManifest { repository: repository.clone(), digest };
             let evicted = consensus.propose(Uuid::new_v4(), command);

@@ -138,7 +138,7 @@ impl Fetcher {
         if own.is_of_node() {
             let order = Digest::of(Algorithm::Sha256, format!("{}:{}", cached.repository, name(subject)).as_bytes());
             for peer in self.nodes_for(order.as_bytes()).into_iter().flatten() {
-                let answer = self.0.oci.blobs.peers().upstream_list::<UpstreamList>(&peer, &cached.repository, subject);
+                let answer = self.0.blobs.peers().upstream_list::<UpstreamList>(&peer, &cached.repository, subject);
                 if let Ok(list) = self.through(&peer, answer).await
                     && !list.is_of_node()
                 {

@@ -110,13 +110,13 @@ impl Fetcher {
     /// Makes sure that a manifest is in its repository, and that a tag is up to date.
     pub(super) async fn manifest(&self, cached: &Cached, reference: &str) -> Result<Fetched, RemoteError> {
         let Ok(reference) = Reference::parse(reference) else { return Ok(Fetched::default()) };
-        let (registry, fresh_for) = (self.0.oci.consensus.registry(), cached.upstream.fresh_for);
+        let (registry, fresh_for) = (self.0.consensus.registry(), cached.upstream.fresh_for);
         let current = match &reference {
             Reference::Digest(digest) => registry.manifest(&cached.repository, digest)?.map(|_| *digest),
             Reference::Tag(tag) => registry.tag(&cached.repository, tag)?.map(|record| record.digest),
         };
         if let Some(current) = current {
-            let now_ms = self.0.oci.consensus.now_ms();
+            let now_ms = self.0.consensus.now_ms();
             self.0.manifests.used.insert((cached.repository.clone(), current), now_ms);
         }
         match &reference {
@@ -155,7 +155,7 @@ impl Fetcher {
 
     /// A tag whose digest was unknown when it was blocked must not be fetched later.
     fn check_name_is_not_blocked(&self, cached: &Cached, tag: &Tag) -> Result<(), RemoteError> {
-        let blocks = self.0.upkeep.documents().blocks(self.0.oci.consensus.registry());
+        let blocks = self.0.upkeep.documents().blocks(self.0.consensus.registry());
         let blocks = blocks
             .map_err(|error| RemoteError::unavailable(format!("cannot check whether this tag is blocked: {error}")))?;
         // This registry may have names that it does not know.
@@ -188,7 +188,7 @@ impl Fetcher {
         cached: &Cached,
         reference: &Reference,
     ) -> Result<(Digest, ManifestRecord), RemoteError> {
-        let consensus = &self.0.oci.consensus;
+        let consensus = &self.0.consensus;
         self.keep_manifest(cached, &reference.to_string()).await?;
         // Another node may have stored it.
         let caught_up = consensus.read_barrier().await;
@@ -216,7 +216,7 @@ impl Fetcher {
             Reference::Digest(digest) => *digest,
             Reference::Tag(_) => Digest::of(Algorithm::Sha256, format!("{}:{reference}", cached.repository).as_bytes()),
         };
-        let (peers, text) = (self.0.oci.blobs.peers(), reference.to_string());
+        let (peers, text) = (self.0.blobs.peers(), reference.to_string());
         let mut found = Err(RemoteError::unavailable("no node can fetch it"));
         for node in self.nodes_for(order.as_bytes()) {
             found = match &node {
@@ -258,7 +258,7 @@ impl Fetcher {
     }
 
     async fn fetch_or_stale(&self, cached: &Cached, reference: &Reference) -> Result<Fetched, RemoteError> {
-        let registry = self.0.oci.consensus.registry();
+        let registry = self.0.consensus.registry();
         let current = match reference {
             Reference::Tag(tag) => registry.tag(&cached.repository, tag)?.map(|record| record.digest),
             Reference::Digest(digest) if registry.manifest(&cached.repository, digest)?.is_some() => {
@@ -308,7 +308,7 @@ impl Fetcher {
         let Some(RemoteManifest { digest, media_type, body }) = self.read_new(cached, reference, current).await? else {
             return Ok(Fetched::default());
         };
-        if self.0.oci.consensus.registry().blocked_by(&digest)?.is_some() {
+        if self.0.consensus.registry().blocked_by(&digest)?.is_some() {
             return match current {
                 Some(_) => Err(RemoteError::new(StatusCode::CONFLICT, "its new version is blocked")),
                 None => Ok(Fetched { blocked: Some(digest), ..Fetched::default() }),
@@ -319,7 +319,7 @@ impl Fetcher {
         };
         let body = String::from_utf8(body.into()).map_err(|_| wrong("is not text"))?;
         let document: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
-        let registry = self.0.oci.consensus.registry();
+        let registry = self.0.consensus.registry();
         let previous = current.map(|current| registry.manifest(&cached.repository, &current)).transpose()?.flatten();
         self.check_age(
             cached,

@@ -26,11 +26,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use flotilla_raft::{Member, RepositoryName};
+use flotilla_raft::{Consensus, Member, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 
-use crate::blobs::placement;
+use crate::blobs::{Blobs, placement};
+use crate::config::Config;
 use crate::documents::in_force::Upstreams;
 use crate::documents::upstreams::Upstream;
 use crate::http::error::{Code, HttpError};
@@ -69,6 +70,10 @@ const UPSTREAM_ACTOR: &str = "upstream:";
 pub(crate) struct Fetcher(Arc<FetcherInner>);
 
 struct FetcherInner {
+    config: Arc<Config>,
+    consensus: Consensus,
+    blobs: Blobs,
+    /// Serves and stores what was fetched.
     oci: Arc<Oci>,
     upkeep: Upkeep,
     /// Held while images are evicted, so that this happens only once at a time.
@@ -81,7 +86,7 @@ struct FetcherInner {
     signatures: FetchedSignatures,
     manifests: Manifests,
     /// The blobs that are on their way. By their repository, too: a client may only see what it could pull there.
-    blobs: Mutex<HashMap<(RepositoryName, Digest), Arrival>>,
+    arrivals: Mutex<HashMap<(RepositoryName, Digest), Arrival>>,
 }
 
 /// A repository that belongs to an upstream.
@@ -106,9 +111,12 @@ impl Cached {
 }
 
 impl Fetcher {
-    pub(crate) fn new(oci: Arc<Oci>, upkeep: Upkeep) -> Self {
+    pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, upkeep: Upkeep) -> Self {
         Self(Arc::new(FetcherInner {
             upstreams: upkeep.documents().upstreams(),
+            config: blobs.config().clone(),
+            consensus: blobs.consensus().clone(),
+            blobs,
             oci,
             upkeep,
             full: tokio::sync::Mutex::default(),
@@ -118,7 +126,7 @@ impl Fetcher {
             attestations: Attestations::default(),
             signatures: FetchedSignatures::default(),
             manifests: Manifests::default(),
-            blobs: Mutex::default(),
+            arrivals: Mutex::default(),
         }))
     }
 
@@ -139,12 +147,12 @@ impl Fetcher {
 
     /// The upstreams at which this node's last request failed, with the error that clients got.
     pub(crate) fn outages(&self) -> Result<Vec<(String, RemoteError)>, StorageError> {
-        Ok(self.0.observed.outages.among(&self.0.upstreams.all(self.0.oci.consensus.registry())?))
+        Ok(self.0.observed.outages.among(&self.0.upstreams.all(self.0.consensus.registry())?))
     }
 
     /// Whether the settings name any upstream.
     pub(crate) fn has_upstreams(&self) -> bool {
-        self.0.upstreams.all(self.0.oci.consensus.registry()).is_ok_and(|upstreams| !upstreams.is_empty())
+        self.0.upstreams.all(self.0.consensus.registry()).is_ok_and(|upstreams| !upstreams.is_empty())
     }
 
     /// Fetches a manifest that is not here yet, if its repository has an upstream. Returns its digest if it is not
@@ -178,13 +186,13 @@ impl Fetcher {
 
     /// The upstream of a repository; `None` if it has none.
     fn cached(&self, repository: &RepositoryName) -> Result<Option<Cached>, StorageError> {
-        let found = self.0.upstreams.of(self.0.oci.consensus.registry(), repository)?;
+        let found = self.0.upstreams.of(self.0.consensus.registry(), repository)?;
         Ok(found.map(|(upstream, remote)| Cached { upstream, repository: repository.clone(), remote }))
     }
 
     /// The client for the upstreams in force.
     fn client(&self) -> Result<Arc<RemoteClient>, RemoteError> {
-        let upstreams = self.0.upstreams.all(self.0.oci.consensus.registry())?;
+        let upstreams = self.0.upstreams.all(self.0.consensus.registry())?;
         let mut known = self.0.client.lock();
         if let Some(client) = known.as_ref().filter(|known| Arc::ptr_eq(&known.upstreams, &upstreams)) {
             return Ok(client.clone());
@@ -194,7 +202,7 @@ impl Fetcher {
 
     /// A repository at its upstream.
     fn remote<'a>(&self, cached: &'a Cached) -> Result<RemoteRepository<'a>, RemoteError> {
-        let manifest_max = usize::try_from(self.0.oci.config.max_manifest_size.as_u64()).unwrap_or(usize::MAX);
+        let manifest_max = usize::try_from(self.0.config.max_manifest_size.as_u64()).unwrap_or(usize::MAX);
         Ok(RemoteRepository { client: self.client()?, upstream: &cached.upstream, name: &cached.remote, manifest_max })
     }
 
@@ -218,7 +226,7 @@ impl Fetcher {
                 done = &mut work => return Ok(done),
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
-            if peer.is_some_and(|peer| !self.0.oci.consensus.reachable(peer.id)) {
+            if peer.is_some_and(|peer| !self.0.consensus.reachable(peer.id)) {
                 return Err(RemoteError::unavailable("the node that fetches it does not answer"));
             }
         }
@@ -226,9 +234,9 @@ impl Fetcher {
 
     /// The nodes that can fetch what `key` names, best first. `None` is this one.
     fn nodes_for(&self, key: &[u8]) -> Vec<Option<Member>> {
-        let (consensus, members) = (&self.0.oci.consensus, self.0.oci.consensus.members());
+        let (consensus, members) = (&self.0.consensus, self.0.consensus.members());
         let this = consensus.node_id();
-        let mut ordered = placement::ordered(key, &members, self.0.oci.config.replicas);
+        let mut ordered = placement::ordered(key, &members, self.0.config.replicas);
         ordered.retain(|id| *id == this || consensus.reachable(*id));
         if !ordered.contains(&this) {
             ordered.push(this);

@@ -52,7 +52,7 @@ impl Fetcher {
 
     /// Whether there are signers. Without any, the requests would only use up the limit of the upstream.
     pub(super) fn wants_signatures(&self) -> Result<bool, StorageError> {
-        Ok(!self.0.upkeep.documents().signers(self.0.oci.consensus.registry())?.is_empty())
+        Ok(!self.0.upkeep.documents().signers(self.0.consensus.registry())?.is_empty())
     }
 
     pub(super) async fn signatures_of(&self, cached: &Cached, subject: Digest) -> Result<(), RemoteError> {
@@ -72,7 +72,7 @@ impl Fetcher {
 
     async fn fetch_all_signatures(&self, cached: &Cached, subject: Digest) -> Result<(), RemoteError> {
         let referrers = self.list(cached, Some(subject)).await;
-        let (registry, repository) = (self.0.oci.consensus.registry().clone(), cached.repository.clone());
+        let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
         let mut digests = blocking(move || newest_of_each_kind(&registry, &repository, &subject)).await??;
         // Those that could not be stored with the list, so that the reason is reported.
         digests.extend(referrers.names.iter().take(COUNT_MAX).filter_map(|name| name.parse::<Digest>().ok()));

@@ -24,7 +24,7 @@ const VERSIONS_MAX: usize = 20;
 impl Fetcher {
     /// The newest manifests that name a digest.
     pub(super) async fn naming(&self, cached: &Cached, digest: Digest) -> Result<Vec<Digest>, StorageError> {
-        let (registry, repository) = (self.0.oci.consensus.registry().clone(), cached.repository.clone());
+        let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
         blocking(move || {
             let (mut found, mut last) = (Vec::new(), None);
             for _ in 0..PAGES_MAX {
@@ -47,7 +47,7 @@ impl Fetcher {
 
     /// A manifest as JSON; null if it is not here.
     pub(super) async fn document(&self, cached: &Cached, digest: &Digest) -> Result<Value, RemoteError> {
-        let Some(record) = self.0.oci.consensus.registry().manifest(&cached.repository, digest)? else {
+        let Some(record) = self.0.consensus.registry().manifest(&cached.repository, digest)? else {
             return Ok(Value::Null);
         };
         let body = manifests::bytes(&self.0.oci, digest, &record).await?;
@@ -65,7 +65,7 @@ impl Fetcher {
             return Ok(size);
         }
         // Another node may have stored the manifest a moment ago.
-        let _ = self.0.oci.consensus.read_barrier().await;
+        let _ = self.0.consensus.read_barrier().await;
         for manifest in self.naming(cached, *digest).await? {
             if let Some((_, size)) = blobs_in(&self.document(cached, &manifest).await?).find(|(blob, _)| blob == digest)
             {
@@ -78,7 +78,7 @@ impl Fetcher {
     /// The newest version of a tag whose blobs are here; `None` if that is the current one, or if there is none. For when the
     /// upstream cannot provide the rest.
     pub(super) async fn complete_version(&self, cached: &Cached, tag: Tag) -> Result<Option<Digest>, StorageError> {
-        let (registry, repository) = (self.0.oci.consensus.registry().clone(), cached.repository.clone());
+        let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
         blocking(move || complete_version(&registry, &repository, &tag)).await?
     }
 }

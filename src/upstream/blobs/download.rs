@@ -35,13 +35,13 @@ impl BlobDownload {
             // Other nodes that were reading it ask again, and must not cause another download.
             tokio::time::sleep(REMEMBERED_FOR).await;
         }
-        fetcher.0.blobs.lock().remove(&(cached.repository, digest));
+        fetcher.0.arrivals.lock().remove(&(cached.repository, digest));
     }
 
     async fn fetch(&self) -> Result<(), RemoteError> {
         let Self { fetcher, cached, digest, progress, .. } = self;
         // First, because no other node can help if this one has no space.
-        fetcher.0.oci.blobs.require_room().await?;
+        fetcher.0.blobs.require_room().await?;
         if fetcher.has(cached, digest).await? {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl BlobDownload {
         // `Err(None)` cancels the other two steps.
         let looked = async {
             let is_here = is_unsure
-                && fetcher.0.oci.consensus.read_barrier().await.is_ok()
+                && fetcher.0.consensus.read_barrier().await.is_ok()
                 && fetcher.has(cached, digest).await.map_err(|error| Some(error.into()))?;
             if is_here { Err(None) } else { Ok(()) }
         };
@@ -130,7 +130,7 @@ impl BlobDownload {
             return Err(wrong("changed its size during the download").into());
         }
         if known.is_none() {
-            if size > fetcher.0.oci.config.max_blob_size.as_u64() {
+            if size > fetcher.0.config.max_blob_size.as_u64() {
                 return Err(wrong("is larger than max_blob_size").into());
             }
             // There is no byte to hold back until the digest has been verified.
@@ -144,7 +144,7 @@ impl BlobDownload {
             progress.send_modify(|progress| (progress.size, progress.is_kept) = (Some(size), is_kept));
         }
         let most = size.saturating_sub(1);
-        let mut pieces = fetcher.0.oci.blobs.pieces(bytes).at_once();
+        let mut pieces = fetcher.0.blobs.pieces(bytes).at_once();
         while let Some(piece) = fetcher.while_reachable(peer, pieces.next()).await? {
             let mut piece = piece.map_err(|error| RemoteError::unavailable(error.to_string()))?;
             let known = usize::try_from(skipped).unwrap_or(usize::MAX).min(piece.len());
@@ -172,7 +172,7 @@ impl BlobDownload {
     /// Begins the file of a blob.
     async fn begin(&self) -> Result<StagingWriter, RemoteError> {
         let Self { fetcher, progress, .. } = self;
-        let disk = fetcher.0.oci.blobs.disk().clone();
+        let disk = fetcher.0.blobs.disk().clone();
         let begun = blocking(move || {
             let mut staging = disk.stage()?;
             let file = staging.share()?;

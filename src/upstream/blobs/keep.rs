@@ -23,10 +23,10 @@ impl BlobDownload {
     /// could pull there. Returns whether that worked.
     pub(super) async fn mount(&self) -> Result<bool, RemoteError> {
         let Self { fetcher, cached, digest, .. } = self;
-        let consensus = &fetcher.0.oci.consensus;
+        let consensus = &fetcher.0.consensus;
         let inline = consensus.registry().body(digest)?.map(|body| body.len() as u64);
         let Some(size) = inline.or(consensus.registry().file_blob(digest)?) else { return Ok(false) };
-        if !fetcher.0.oci.blobs.is_available(digest).await? {
+        if !fetcher.0.blobs.is_available(digest).await? {
             return Ok(false);
         }
         if !self.is_at_upstream().await || !self.can_keep(size).await? {
@@ -39,7 +39,7 @@ impl BlobDownload {
     /// Whether to store a blob: some image must need it, and there must be room.
     pub(super) async fn can_keep(&self, size: u64) -> Result<bool, StorageError> {
         let Self { fetcher, cached, digest, .. } = self;
-        let registry = fetcher.0.oci.consensus.registry();
+        let registry = fetcher.0.consensus.registry();
         let is_linked = registry.link(&cached.repository, digest)?.is_some();
         let is_needed = is_linked || registry.lacks_blob(&cached.repository, digest)?;
         Ok(is_needed && (is_linked || fetcher.make_room(cached, digest, size).await?))
@@ -52,7 +52,7 @@ impl BlobDownload {
         if kept.is_err() && peer.is_none() {
             // Otherwise a file that nothing names would stay for as long as one of an unfinished push.
             let command = Command::Collect { orphans: vec![self.digest], limit: 0 };
-            let _ = self.fetcher.0.oci.consensus.propose(Uuid::new_v4(), command).await;
+            let _ = self.fetcher.0.consensus.propose(Uuid::new_v4(), command).await;
         }
         kept
     }
@@ -60,7 +60,7 @@ impl BlobDownload {
     async fn verify_and_store(&self, mut writer: StagingWriter, peer: Option<&Member>) -> Result<(), RemoteError> {
         let Self { fetcher, cached, progress, .. } = self;
         let digest = self.digest;
-        let (oci, size) = (&fetcher.0.oci, writer.len());
+        let (blobs, size) = (&fetcher.0.blobs, writer.len());
         let (actual, _) = writer.digests(digest.algorithm()).await?;
         if actual != digest {
             let message = format!("{} sent something other than {digest}", cached.upstream.registry());
@@ -71,7 +71,7 @@ impl BlobDownload {
         if !progress.borrow().is_kept {
             return Ok(());
         }
-        if !oci.consensus.quorum_reachable() {
+        if !fetcher.0.consensus.quorum_reachable() {
             return Err(RemoteError::unavailable("no quorum, so the blob was not kept"));
         }
         if size <= INLINE_BODY_MAX {
@@ -90,21 +90,20 @@ impl BlobDownload {
             return self.link(size, Body::Inline(body)).await?.result.map(drop).map_err(refused);
         }
         // Its pin keeps the file, so a node that only waits for another one must not have it.
-        let replication = || {
-            Replication::new(&oci.blobs, digest, size, ReplicaSource::File, oci.blobs.redundancy(&cached.repository))
-        };
+        let replication =
+            || Replication::new(blobs, digest, size, ReplicaSource::File, blobs.redundancy(&cached.repository));
         let own = peer.is_none().then(replication);
         writer.seal(digest).await.map_err(|error| match error {
             SealError::Storage(error) => error.into(),
             SealError::DigestMismatch { .. } => RemoteError::unavailable("the blob changed on this node's disk"),
         })?;
-        oci.blobs.tally().stored(&digest);
+        blobs.tally().stored(&digest);
         let replication = match own {
             Some(own) => own,
             None if self.is_stored_by(peer).await? => return Ok(()),
             None => {
                 // Pin first, then look: the file is collected if a quota refused the blob, or if it was evicted meanwhile.
-                let (replication, disk) = (replication(), oci.blobs.disk().clone());
+                let (replication, disk) = (replication(), blobs.disk().clone());
                 if blocking(move || disk.size(&digest)).await??.is_none() {
                     tracing::debug!(repository = %cached.repository, %digest, "a fetched blob was not kept");
                     return Ok(());
@@ -121,7 +120,7 @@ impl BlobDownload {
     async fn is_stored_by(&self, peer: Option<&Member>) -> Result<bool, StorageError> {
         let Self { fetcher, cached, digest, .. } = self;
         let Some(peer) = peer else { return Ok(false) };
-        let (consensus, began) = (&fetcher.0.oci.consensus, Instant::now());
+        let (consensus, began) = (&fetcher.0.consensus, Instant::now());
         while began.elapsed() < STORED_WITHIN {
             let was_reachable = consensus.reachable(peer.id);
             if consensus.read_barrier().await.is_ok()
@@ -146,9 +145,9 @@ impl BlobDownload {
         let Self { fetcher, cached, .. } = self;
         let digest = self.digest;
         let command = Command::LinkBlob { repository: cached.repository.clone(), digest, size, body };
-        let answer = fetcher.0.oci.consensus.propose(Uuid::new_v4(), command).await?;
+        let answer = fetcher.0.consensus.propose(Uuid::new_v4(), command).await?;
         // Otherwise, the next client would make this node fetch it again.
-        fetcher.0.oci.consensus.wait_applied(answer.revision, STORED_WITHIN).await;
+        fetcher.0.consensus.wait_applied(answer.revision, STORED_WITHIN).await;
         Ok(answer)
     }
 }

@@ -76,8 +76,8 @@ impl From<StorageError> for Interrupted {
 impl Fetcher {
     /// Whether the repository has a blob that some node can still read.
     async fn has(&self, cached: &Cached, digest: &Digest) -> Result<bool, StorageError> {
-        let is_linked = self.0.oci.consensus.registry().link(&cached.repository, digest)?.is_some();
-        Ok(is_linked && self.0.oci.blobs.is_available(digest).await?)
+        let is_linked = self.0.consensus.registry().link(&cached.repository, digest)?.is_some();
+        Ok(is_linked && self.0.blobs.is_available(digest).await?)
     }
 
     /// Fetches a blob unless it is here, and waits until it is stored, if there is room.
@@ -89,12 +89,12 @@ impl Fetcher {
     /// upstream.
     pub(super) fn arrival(&self, cached: &Cached, digest: Digest, for_peer: bool) -> Result<Arrival, RemoteError> {
         let registry: Arc<str> = cached.upstream.registry().into();
-        let mut blobs = self.0.blobs.lock();
-        let of_upstream = || blobs.values().filter(|arrival| arrival.registry == registry);
-        let is_full = blobs.len() >= ARRIVALS_MAX
+        let mut arrivals = self.0.arrivals.lock();
+        let of_upstream = || arrivals.values().filter(|arrival| arrival.registry == registry);
+        let is_full = arrivals.len() >= ARRIVALS_MAX
             || of_upstream().count() >= ARRIVALS_MAX - ARRIVALS_EACH
             || of_upstream().filter(|arrival| !arrival.is_relayed()).count() >= ARRIVALS_EACH;
-        match blobs.entry((cached.repository.clone(), digest)) {
+        match arrivals.entry((cached.repository.clone(), digest)) {
             Entry::Occupied(known) => Ok(known.get().clone()),
             Entry::Vacant(_) if is_full => Err(RemoteError::new(
                 StatusCode::TOO_MANY_REQUESTS,

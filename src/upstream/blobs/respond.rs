@@ -33,11 +33,11 @@ impl Fetcher {
         if self.has(cached, &digest).await? {
             return Ok(None);
         }
-        let is_arriving = self.0.blobs.lock().contains_key(&(cached.repository.clone(), digest));
+        let is_arriving = self.0.arrivals.lock().contains_key(&(cached.repository.clone(), digest));
         if request.method() == "HEAD" && !is_arriving {
             match self.remote(cached)?.find_blob(&digest).await {
                 // It may have been stored a moment ago.
-                Err(_) if self.0.oci.consensus.read_barrier().await.is_ok() && self.has(cached, &digest).await? => {
+                Err(_) if self.0.consensus.read_barrier().await.is_ok() && self.has(cached, &digest).await? => {
                     return Ok(None);
                 }
                 // Another node may know it.

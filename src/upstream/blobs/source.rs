@@ -49,9 +49,10 @@ impl BlobDownload {
     async fn join(&self, offset: u64) -> Option<Incoming> {
         let Self { fetcher, cached, digest, .. } = self;
         let other = {
-            let blobs = fetcher.0.blobs.lock();
-            let own = blobs.get(&(cached.repository.clone(), *digest))?;
-            let same = blobs.iter().filter(|((_, other), arrival)| other == digest && arrival.registry == own.registry);
+            let arrivals = fetcher.0.arrivals.lock();
+            let own = arrivals.get(&(cached.repository.clone(), *digest))?;
+            let same =
+                arrivals.iter().filter(|((_, other), arrival)| other == digest && arrival.registry == own.registry);
             // They never wait for each other, because each only reads from an earlier one.
             let mut earlier = same.map(|(_, arrival)| arrival).filter(|arrival| arrival.number < own.number);
             earlier.find(|arrival| !arrival.is_relayed())?.clone()
@@ -63,7 +64,7 @@ impl BlobDownload {
 
     async fn ask_peer(&self, peer: &Member, offset: u64) -> Result<Incoming, Interrupted> {
         let Self { fetcher, cached, digest, .. } = self;
-        let answer = fetcher.0.oci.blobs.peers().upstream_blob(peer, &cached.repository, digest, offset);
+        let answer = fetcher.0.blobs.peers().upstream_blob(peer, &cached.repository, digest, offset);
         let answer = fetcher.while_reachable(Some(peer), answer).await;
         let answer: Response = answer?.map_err(|error| RemoteError::unavailable(error.to_string()))?;
         let size = answer.headers().get(SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
