@@ -1,6 +1,4 @@
-//! The clients that people use, against a real cluster: an image of several layers goes to one node
-//! and comes back from each, and its digest is the same everywhere. Then the same through a balancer
-//! without affinity.
+//! Runs the clients.
 //!
 //! Every client has stores and settings of its own in a temporary folder, so neither a user's images
 //! nor a daemon that runs on this machine is touched. dockerd is our own as well; `ctr` talks to the
@@ -10,286 +8,35 @@ use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use chaos_tests::balancer::Balancer;
-use chaos_tests::cluster::{Cluster, Options};
-use chaos_tests::fixture::add;
 use chaos_tests::process::{self, Signal};
 use chaos_tests::tools;
-use chaos_tests::wait;
 use tempfile::TempDir;
-use tokio::sync::Mutex;
 
 const IMAGE: &str = "localhost/flotilla-test:v1";
 /// One layer that rides in the log, one file of usual size, one that takes several pieces.
 const LAYERS_BYTES: [u64; 3] = [5_000, 300_000, 6 << 20];
-/// What the balancer lets pass per second where a push is to be met on its way: the largest layer takes six seconds.
-const SLOW_BYTES_PER_SECOND: u32 = 1 << 20;
 const CALL_LIMIT: Duration = Duration::from_secs(120);
 const DAEMON_START_LIMIT: Duration = Duration::from_secs(60);
 const DAEMON_END_LIMIT: Duration = Duration::from_secs(20);
 /// Debian keeps dockerd where the `PATH` of a plain user does not look.
 const MORE_PATH: &str = ":/usr/local/sbin:/usr/sbin:/sbin";
 
-/// Two daemons and two clusters at a time would only make both slow.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_client_pushes_to_one_node_and_pulls_from_all() {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    let cluster = Cluster::start(Options::default()).await.expect("a cluster of three");
-    let pulls = every_client(cluster.urls(), None).await;
-    let pulls = cluster.judged(pulls).expect("every client gets back what it pushed");
-    println!("{pulls} pulls, every digest as pushed");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_client_logs_in_pushes_and_pulls_through_a_balancer_without_affinity() {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await.expect("a cluster of three");
-    let balancer = Balancer::start(&cluster.urls()).await.expect("a balancer");
-    let password = add(&cluster, &["user", "add", "alice", "--admin"]).await.expect("an account");
-    let pulls = every_client(vec![balancer.url.clone()], Some(format!("alice:{password}"))).await;
-    let pulls = cluster.judged(pulls).expect("every client gets back what it pushed");
-    println!("{pulls} pulls, every digest as pushed");
-}
-
-/// The leader is killed in the middle of each client's push, and nobody helps the client. Its requests and logins go in
-/// turn to the nodes that do not lead: what is on the dying node itself breaks off, and skopeo, for one, does not try
-/// again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logins_and_pushes_of_clients_survive_the_death_of_the_leader() {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await.expect("a cluster of three");
-    let result = pushes_beside_kills(&cluster).await;
-    cluster.judged(result).expect("every client's push survives");
-}
-
-async fn pushes_beside_kills(cluster: &Cluster) -> anyhow::Result<()> {
-    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
-    let password = add(cluster, &["user", "add", "alice", "--admin"]).await?;
-    // Otherwise, this test would not see which node leads.
-    let open = "kind: access\nrules: [{who: [anonymous], may: audit}]";
-    cluster.client().logged_in("alice", &password).apply(open).await?;
-    for client in ["skopeo", "podman", "buildah", "crane"] {
-        let leader = cluster.leader().await?;
-        let others: Vec<_> =
-            cluster.nodes().iter().filter(|node| node.name != leader.name).map(|node| node.url.clone()).collect();
-        let balancer = Balancer::start_slow(&others, SLOW_BYTES_PER_SECOND).await?;
-        let (pushing, host) = (stores.clone(), host_of(&balancer.url));
-        stores.store_login(&format!("alice:{password}"), [&host])?;
-        let push = tokio::task::spawn_blocking(move || pushing.push("killed", client, &host));
-        // As soon as bytes are on their way to some node.
-        upload_opens(cluster, || push.is_finished()).await?;
-        leader.kill();
-        push.await?.with_context(|| format!("{client}, {} killed", leader.name))?;
-        leader.restart()?;
-        cluster.wait_ready(Duration::from_secs(60)).await?;
-        let pulling = stores.clone();
-        tokio::task::spawn_blocking(move || pulling.pulled_alike("killed", client)).await??;
-    }
-    Ok(())
-}
-
-/// Its half of an upload stays behind and is in nobody's way.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_push_that_was_interrupted_is_tried_again() {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    let cluster = Cluster::start(Options::default()).await.expect("a cluster of three");
-    let result = interrupted_pushes(&cluster).await;
-    cluster.judged(result).expect("the second try succeeds");
-}
-
-async fn interrupted_pushes(cluster: &Cluster) -> anyhow::Result<()> {
-    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
-    let slow = Balancer::start_slow(&cluster.urls(), SLOW_BYTES_PER_SECOND).await?;
-    let balancer = Balancer::start(&cluster.urls()).await?;
-    for client in ["skopeo", "podman", "buildah", "crane"] {
-        let mut first = stores.begin(client, &push_arguments("interrupted", client, &host_of(&slow.url)))?;
-        upload_opens(cluster, || false).await?;
-        process::send(&mut first, Signal::Kill)?;
-        ensure!(!first.wait()?.success(), "{client} was killed");
-        let tag = cluster.client().get(&format!("/v2/interrupted/{client}/manifests/v1")).await?;
-        tag.expect(&[404]).with_context(|| format!("{client}'s push did not end"))?;
-        let (again, host) = (stores.clone(), host_of(&balancer.url));
-        tokio::task::spawn_blocking(move || {
-            again.push("interrupted", client, &host)?;
-            again.pulled_alike("interrupted", client)
-        })
-        .await??;
-    }
-    Ok(())
-}
-
-/// Whatever one client has pulled, all others get while the registry that it came from is down.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_client_pulls_a_cached_image_while_its_registry_is_down() {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    let upstream = Cluster::start(Options { nodes: 1, ..Options::default() }).await.expect("another registry");
-    let cluster = Cluster::start(Options::default()).await.expect("a cluster of three");
-    let result = cached_pulls(&upstream, &cluster).await;
-    cluster.judged(result).expect("every client pulls the image");
-}
-
-async fn cached_pulls(upstream: &Cluster, cluster: &Cluster) -> anyhow::Result<()> {
-    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
-    let url = upstream.node(0).url.clone();
-    let settings = format!("upstreams: [{{images: hub.example/library/**, repositories: cached/**, url: '{url}'}}]");
-    cluster.client().apply(&format!("kind: settings\n{settings}\n")).await?;
-    let (first, host) = (stores.clone(), host_of(&url));
-    tokio::task::spawn_blocking(move || {
-        first.push("library", "skopeo", &host)?;
-        first.pulled_alike("cached", "skopeo")
-    })
-    .await??;
-    upstream.node(0).kill();
-    tokio::task::spawn_blocking(move || {
-        stores.pulled_alike("cached", "skopeo")?;
-        let daemon = match present(&["docker", "dockerd", "containerd", "ctr"])? && may_run_a_daemon()? {
-            true => Some(Dockerd::start(&stores)?),
-            false => None,
-        };
-        for (number, host) in stores.hosts.iter().enumerate() {
-            let name = format!("{host}/cached/skopeo:v1");
-            let store = stores.empty(&format!("podman-{number}"));
-            stores.call("podman", &with(&store, &["pull", "--tls-verify=false", &name]))?;
-            if let Some(daemon) = &daemon {
-                daemon.docker(&["pull", &name])?;
-                daemon.docker(&["rmi", &name])?;
-                daemon.ctr(&["pull", "--plain-http", "--snapshotter", "native", &name])?;
-                daemon.ctr(&["rm", "--sync", &name])?;
-            }
-        }
-        Ok(())
-    })
-    .await?
-}
-
-/// An image, and where it lies for each client; nothing if clients are missing.
-async fn prepared(cluster: &Cluster) -> anyhow::Result<Option<Arc<Stores>>> {
-    let hosts = cluster.urls().iter().map(|url| host_of(url)).collect();
-    let prepared = tokio::task::spawn_blocking(move || -> anyhow::Result<_> {
-        if !present(&["buildah", "skopeo", "podman", "crane"])? {
-            return Ok(None);
-        }
-        let stores = Stores::new(hosts)?;
-        stores.build_image()?;
-        stores.layout()?;
-        Ok(Some(Arc::new(stores)))
-    });
-    prepared.await?
-}
-
-/// Waits until some node has an upload open, or the push is over.
-async fn upload_opens(cluster: &Cluster, is_over: impl Fn() -> bool) -> anyhow::Result<()> {
-    wait::until_ok(Duration::from_secs(60), "an upload is open", async || {
-        let mut open = 0.0;
-        for node in cluster.nodes() {
-            open += cluster.metric(node, "flotilla_upload_sessions").await?;
-        }
-        ensure!(open > 0.0 || is_over(), "no upload is open");
-        Ok(())
-    })
-    .await
-}
-
-/// How a client is told to push the image as `<folder>/<client>:v1`.
-fn push_arguments(folder: &str, client: &str, host: &str) -> Vec<String> {
-    let from = format!("containers-storage:{IMAGE}");
-    let (first, prefix) = match client {
-        "skopeo" => (&["copy", "--dest-tls-verify=false", &from][..], "docker://"),
-        "crane" => (&["push", "--insecure", "crane"][..], ""),
-        _ => (&["push", "--tls-verify=false", IMAGE][..], "docker://"),
-    };
-    let to = format!("{prefix}{host}/{folder}/{client}:v1");
-    first.iter().map(|argument| (*argument).to_owned()).chain([to]).collect()
-}
-
-fn host_of(url: &str) -> String {
-    url.trim_start_matches("http://").to_owned()
-}
-
-/// Runs each client that is installed; how many pulls were compared. The first URL takes the pushes.
-async fn every_client(urls: Vec<String>, login: Option<String>) -> anyhow::Result<usize> {
-    let hosts = urls.iter().map(|url| host_of(url)).collect();
-    // Processes are waited for here, so that the balancer's tasks are not.
-    tokio::task::spawn_blocking(move || {
-        if !present(&["buildah"])? {
-            return Ok(0);
-        }
-        let mut stores = Stores::new(hosts)?;
-        stores.log_in(login)?;
-        stores.build_image()?;
-        let mut pulls = 0;
-        if present(&["skopeo"])? {
-            pulls += stores.skopeo().context("skopeo")?;
-        }
-        if present(&["podman"])? {
-            pulls += stores.podman().context("podman")?;
-        }
-        pulls += stores.buildah().context("buildah")?;
-        if present(&["crane", "oras", "helm", "regctl", "cosign"])? {
-            pulls += stores.crane().context("crane")?;
-            pulls += stores.oras().context("oras")?;
-            pulls += stores.helm().context("helm")?;
-            // These two look at what crane pushed.
-            pulls += stores.regctl().context("regctl")?;
-            pulls += stores.cosign().context("cosign")?;
-        }
-        if present(&["docker", "dockerd", "containerd", "ctr", "skopeo"])? && may_run_a_daemon()? {
-            pulls += stores.docker_and_ctr().context("docker")?;
-        }
-        Ok(pulls)
-    })
-    .await
-    .context("the clients' thread")?
-}
-
-/// Whether these programs are installed. Says what is skipped; in CI nothing may be.
-fn present(programs: &[&str]) -> anyhow::Result<bool> {
-    let path = search_path();
-    let found = |program: &&str| env::split_paths(&path).any(|folder| folder.join(program).is_file());
-    let missing: Vec<_> = programs.iter().copied().filter(|program| !found(program)).collect();
-    if missing.is_empty() {
-        return Ok(true);
-    }
-    skip(&format!("not installed: {}", missing.join(", ")))
-}
-
-fn may_run_a_daemon() -> anyhow::Result<bool> {
-    let user = fs::metadata("/proc/self").context("/proc/self")?.uid();
-    if user == 0 { Ok(true) } else { skip("docker and ctr: dockerd needs root") }
-}
-
-fn skip(reason: &str) -> anyhow::Result<bool> {
-    ensure!(env::var_os("CI").is_none(), "in CI nothing is skipped; {reason}");
-    println!("skipped: {reason}");
-    Ok(false)
-}
-
-/// With the programs that `make tools` installed.
-fn search_path() -> String {
-    let tools = tools::folder().map_or_else(String::new, |tools| format!(":{}", tools.display()));
-    format!("{}{MORE_PATH}{tools}", env::var("PATH").unwrap_or_default())
-}
-
 /// Where the clients keep what they hold, and which registry they talk to.
-struct Stores {
+pub(super) struct Stores {
     home: TempDir,
-    hosts: Vec<String>,
+    pub(super) hosts: Vec<String>,
     /// `NAME:PASSWORD`, where the registry wants it.
     login: Option<String>,
 }
 
 impl Stores {
-    fn new(hosts: Vec<String>) -> anyhow::Result<Self> {
+    pub(super) fn new(hosts: Vec<String>) -> anyhow::Result<Self> {
         let home =
             tempfile::Builder::new().prefix("flotilla-clients-").tempdir().context("a folder for the clients")?;
         let stores = Self { home, hosts, login: None };
@@ -304,7 +51,7 @@ impl Stores {
         Ok(stores)
     }
 
-    fn log_in(&mut self, login: Option<String>) -> anyhow::Result<()> {
+    pub(super) fn log_in(&mut self, login: Option<String>) -> anyhow::Result<()> {
         if let Some(login) = &login {
             self.store_login(login, [])?;
         }
@@ -313,7 +60,7 @@ impl Stores {
     }
 
     /// Stores the login as `docker login` does, where all clients look for it: for our hosts and these.
-    fn store_login<const N: usize>(&self, login: &str, more: [&String; N]) -> anyhow::Result<()> {
+    pub(super) fn store_login<const N: usize>(&self, login: &str, more: [&String; N]) -> anyhow::Result<()> {
         let auth = BASE64_STANDARD.encode(login);
         let hosts = self.hosts.iter().chain(more);
         let auths: serde_json::Map<_, _> =
@@ -346,7 +93,7 @@ impl Stores {
     }
 
     /// Starts a client; what it prints goes to files of the home folder.
-    fn begin<S: AsRef<OsStr>>(&self, program: &str, arguments: &[S]) -> anyhow::Result<Child> {
+    pub(super) fn begin<S: AsRef<OsStr>>(&self, program: &str, arguments: &[S]) -> anyhow::Result<Child> {
         let (out, err) = (File::create(self.path("stdout"))?, File::create(self.path("stderr"))?);
         let mut command = self.command(program);
         command.args(arguments).stdout(out).stderr(err);
@@ -354,7 +101,7 @@ impl Stores {
     }
 
     /// Runs a client to its end; what it printed.
-    fn call(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    pub(super) fn call(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let line = format!("{program} {}", arguments.join(" "));
         let (out, err) = (self.path("stdout"), self.path("stderr"));
         let mut child = self.begin(program, arguments)?;
@@ -368,7 +115,7 @@ impl Stores {
     }
 
     /// An OCI image FROM scratch whose content nobody has seen before.
-    fn build_image(&self) -> anyhow::Result<()> {
+    pub(super) fn build_image(&self) -> anyhow::Result<()> {
         fs::create_dir(self.path("context"))?;
         let mut recipe = "FROM scratch\n".to_owned();
         for (number, bytes) in LAYERS_BYTES.into_iter().enumerate() {
@@ -383,12 +130,12 @@ impl Stores {
     }
 
     /// Options for a store that holds nothing: an image that is there already hides what the registry sent.
-    fn empty(&self, name: &str) -> [String; 6] {
+    pub(super) fn empty(&self, name: &str) -> [String; 6] {
         let folder = |below: &str| self.path(name).join(below).display().to_string();
         ["--root".into(), folder("store"), "--runroot".into(), folder("run"), "--storage-driver".into(), "vfs".into()]
     }
 
-    fn skopeo(&self) -> anyhow::Result<usize> {
+    pub(super) fn skopeo(&self) -> anyhow::Result<usize> {
         let (from, to) =
             (format!("containers-storage:{IMAGE}"), format!("docker://{}/clients/skopeo:v1", self.hosts[0]));
         self.call("skopeo", &["copy", "--dest-tls-verify=false", "--digestfile", "digest", &from, &to])?;
@@ -403,7 +150,7 @@ impl Stores {
         Ok(self.hosts.len())
     }
 
-    fn podman(&self) -> anyhow::Result<usize> {
+    pub(super) fn podman(&self) -> anyhow::Result<usize> {
         let to = format!("docker://{}/clients/podman:v1", self.hosts[0]);
         self.call("podman", &["push", "--tls-verify=false", "--digestfile", "digest", IMAGE, &to])?;
         let pushed = text_of(&self.path("digest"));
@@ -417,7 +164,7 @@ impl Stores {
         Ok(self.hosts.len())
     }
 
-    fn buildah(&self) -> anyhow::Result<usize> {
+    pub(super) fn buildah(&self) -> anyhow::Result<usize> {
         let to = format!("docker://{}/clients/buildah:v1", self.hosts[0]);
         self.call("buildah", &["push", "--tls-verify=false", "--digestfile", "digest", IMAGE, &to])?;
         let pushed = text_of(&self.path("digest"));
@@ -432,20 +179,20 @@ impl Stores {
     }
 
     /// The image as a folder in the OCI layout, which crane reads.
-    fn layout(&self) -> anyhow::Result<()> {
+    pub(super) fn layout(&self) -> anyhow::Result<()> {
         self.call("skopeo", &["copy", &format!("containers-storage:{IMAGE}"), "oci-archive:crane.tar"])?;
         fs::create_dir_all(self.path("crane"))?;
         self.call("tar", &["-xf", "crane.tar", "-C", "crane"])?;
         Ok(())
     }
 
-    fn push(&self, folder: &str, client: &str, host: &str) -> anyhow::Result<String> {
+    pub(super) fn push(&self, folder: &str, client: &str, host: &str) -> anyhow::Result<String> {
         let arguments = push_arguments(folder, client, host);
         self.call(client, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     /// What a client pushed as `<folder>/<client>:v1` comes back whole from every node, under the same digest.
-    fn pulled_alike(&self, folder: &str, client: &str) -> anyhow::Result<()> {
+    pub(super) fn pulled_alike(&self, folder: &str, client: &str) -> anyhow::Result<()> {
         let mut digests = Vec::new();
         for (number, host) in self.hosts.iter().enumerate() {
             let name = format!("docker://{host}/{folder}/{client}:v1");
@@ -457,7 +204,7 @@ impl Stores {
         digests.iter().try_for_each(|digest| same(&digests[0], digest, client))
     }
 
-    fn crane(&self) -> anyhow::Result<usize> {
+    pub(super) fn crane(&self) -> anyhow::Result<usize> {
         let first = format!("{}/clients/crane:v1", self.hosts[0]);
         self.layout()?;
         let said = self.call("crane", &["push", "--insecure", "crane", &first])?;
@@ -482,7 +229,7 @@ impl Stores {
         Ok(2 * self.hosts.len())
     }
 
-    fn oras(&self) -> anyhow::Result<usize> {
+    pub(super) fn oras(&self) -> anyhow::Result<usize> {
         let first = format!("{}/clients/oras:v1", self.hosts[0]);
         fs::write(self.path("artifact.txt"), "an artifact that no image is")?;
         fs::write(self.path("sbom.json"), "{}")?;
@@ -506,7 +253,7 @@ impl Stores {
         Ok(self.hosts.len())
     }
 
-    fn helm(&self) -> anyhow::Result<usize> {
+    pub(super) fn helm(&self) -> anyhow::Result<usize> {
         self.call("helm", &["create", "chart"])?;
         self.call("helm", &["package", "chart"])?;
         let package = fs::read(self.path("chart-0.1.0.tgz"))?;
@@ -523,7 +270,7 @@ impl Stores {
         Ok(self.hosts.len())
     }
 
-    fn regctl(&self) -> anyhow::Result<usize> {
+    pub(super) fn regctl(&self) -> anyhow::Result<usize> {
         for host in &self.hosts {
             self.call("regctl", &["registry", "set", "--tls", "disabled", host])?;
         }
@@ -553,7 +300,7 @@ impl Stores {
         Ok(self.hosts.len())
     }
 
-    fn cosign(&self) -> anyhow::Result<usize> {
+    pub(super) fn cosign(&self) -> anyhow::Result<usize> {
         let pushed = self.call("crane", &["digest", "--insecure", &format!("{}/clients/crane:v1", self.hosts[0])])?;
         self.call("cosign", &["generate-key-pair"])?;
         let image = |host: &str| format!("{host}/clients/crane@{pushed}");
@@ -570,7 +317,7 @@ impl Stores {
         Ok(self.hosts.len())
     }
 
-    fn docker_and_ctr(&self) -> anyhow::Result<usize> {
+    pub(super) fn docker_and_ctr(&self) -> anyhow::Result<usize> {
         let daemon = Dockerd::start(self)?;
         let first = format!("{}/clients/docker:v1", self.hosts[0]);
         let archive = format!("docker-archive:image.tar:{first}");
@@ -600,14 +347,14 @@ impl Stores {
 
 /// A docker daemon on a private socket, without a bridge and without firewall rules. It runs a
 /// containerd of its own.
-struct Dockerd<'a> {
+pub(super) struct Dockerd<'a> {
     stores: &'a Stores,
     process: Child,
     socket: String,
 }
 
 impl<'a> Dockerd<'a> {
-    fn start(stores: &'a Stores) -> anyhow::Result<Self> {
+    pub(super) fn start(stores: &'a Stores) -> anyhow::Result<Self> {
         let folder = stores.path("docker");
         fs::create_dir(&folder)?;
         let below = |name: &str| folder.join(name).display().to_string();
@@ -634,11 +381,11 @@ impl<'a> Dockerd<'a> {
         Ok(daemon)
     }
 
-    fn docker(&self, arguments: &[&str]) -> anyhow::Result<String> {
+    pub(super) fn docker(&self, arguments: &[&str]) -> anyhow::Result<String> {
         self.stores.call("docker", &with(&["-H".to_owned(), self.socket.clone()], arguments))
     }
 
-    fn ctr(&self, arguments: &[&str]) -> anyhow::Result<String> {
+    pub(super) fn ctr(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let socket = self.stores.path("docker/exec/containerd/containerd.sock").display().to_string();
         let options = ["-a", &socket, "-n", "flotilla", "images"].map(str::to_owned);
         self.stores.call("ctr", &with(&options, arguments))
@@ -681,10 +428,28 @@ fn digest_in(text: &str) -> Option<&str> {
     text.get(start..start + "sha256:".len() + 64)
 }
 
-fn with<'a>(options: &'a [String], arguments: &[&'a str]) -> Vec<&'a str> {
+pub(super) fn with<'a>(options: &'a [String], arguments: &[&'a str]) -> Vec<&'a str> {
     options.iter().map(String::as_str).chain(arguments.iter().copied()).collect()
 }
 
 fn text_of(path: &Path) -> String {
     fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+}
+
+/// How a client is told to push the image as `<folder>/<client>:v1`.
+pub(super) fn push_arguments(folder: &str, client: &str, host: &str) -> Vec<String> {
+    let from = format!("containers-storage:{IMAGE}");
+    let (first, prefix) = match client {
+        "skopeo" => (&["copy", "--dest-tls-verify=false", &from][..], "docker://"),
+        "crane" => (&["push", "--insecure", "crane"][..], ""),
+        _ => (&["push", "--tls-verify=false", IMAGE][..], "docker://"),
+    };
+    let to = format!("{prefix}{host}/{folder}/{client}:v1");
+    first.iter().map(|argument| (*argument).to_owned()).chain([to]).collect()
+}
+
+/// With the programs that `make tools` installed.
+pub(super) fn search_path() -> String {
+    let tools = tools::folder().map_or_else(String::new, |tools| format!(":{}", tools.display()));
+    format!("{}{MORE_PATH}{tools}", env::var("PATH").unwrap_or_default())
 }

@@ -1,21 +1,21 @@
 //! Who may do what: accounts, access tokens and access rules, on real nodes.
 
+mod https;
+mod records;
+
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use chaos_tests::client::{Client, Method, Reply, Way, http};
+use chaos_tests::client::{Client, Method, Reply, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, random_bytes, sha256};
 use chaos_tests::raw::Connection;
 use chaos_tests::wait::until_ok;
-use chaos_tests::webhooks::Files;
 use serde_json::Value;
 
-use crate::fixture::{RUNTIME, SOON, ZEROS, add, each, flotilla, is_error, on_cluster_with};
+use crate::fixture::{SOON, ZEROS, add, each, flotilla, is_error, on_cluster_with};
 
 /// Every route and method, with the permission that it needs: `open` to everyone, or only a `login`.
 pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
@@ -483,157 +483,6 @@ fn who_guesses_passwords_has_to_wait() -> Result<()> {
         root.only(0).get("/v2/").await?.expect(&[200])?;
         Ok(())
     })
-}
-
-/// C46
-#[test]
-fn c46_clients_use_https_and_a_replaced_certificate_without_a_restart() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let files = Files::make(folder.path())?;
-    let (cert, key) = (files.cert.display().to_string(), files.key.display().to_string());
-    let with = |arguments: &[&str]| {
-        let extra_args = [&["--tls-enabled", "true"], arguments].concat().into_iter().map(str::to_owned).collect();
-        Options { nodes: 1, auth: true, extra_args, ..Options::default() }
-    };
-    RUNTIME.block_on(async {
-        let cluster = Cluster::launch(&with(&[]))?;
-        let result = uses_https(&cluster, None).await;
-        cluster.judged(result)?;
-        let cluster = Cluster::launch(&with(&["--tls-cert", &cert, "--tls-key", &key]))?;
-        let result = async {
-            uses_https(&cluster, Some(&files)).await?;
-            files.renew()?;
-            uses_https(&cluster, Some(&files)).await
-        };
-        cluster.judged(result.await)
-    })
-}
-
-/// Waits until a client that trusts only this authority can log in; without one, the authority in the cluster secret.
-async fn uses_https(cluster: &Cluster, files: Option<&Files>) -> Result<()> {
-    let url = cluster.node(0).url.replace("http://", "https://");
-    let secret = cluster.secret_file();
-    let secret = secret.to_str().context("a path")?;
-    let authority = match files {
-        Some(files) => fs::read(&files.authority)?,
-        None => flotilla(&["ca", "--secret-file", secret]).await?.1.into_bytes(),
-    };
-    let trusting = http().tls_certs_only([reqwest::Certificate::from_pem(&authority)?]).build()?;
-    until_ok(SOON, "it answers by HTTPS", async || {
-        let answer = trusting.get(format!("{url}/v2/")).send().await?;
-        let challenge = answer.headers().get("www-authenticate").context("a challenge")?.to_str()?;
-        ensure!(challenge.contains(&format!("realm=\"{url}/token\"")), "{challenge}");
-        Ok(())
-    })
-    .await?;
-    if files.is_none() {
-        let (done, said) = flotilla(&["cluster", "status", "--url", &url, "--secret-file", secret]).await?;
-        ensure!(done && said.contains("Healthy"), "{said}");
-    }
-    Ok(())
-}
-
-#[test]
-fn every_request_is_recorded_with_its_client_and_the_rule() -> Result<()> {
-    on_protected(async |cluster, _| {
-        let token = add(cluster, &["robot", "add", "ci"]).await?;
-        let robot = cluster.client().logged_in("ci", &token);
-        let image = Image::random(&mut rand::rng(), &[2_000]);
-        robot.push("team/app", "v1", &image, Way::Put).await?;
-        robot.push_blob("other/app", &Bytes::from_static(b"x"), Way::Put).await.expect_err("it may not");
-        cluster.client().manifest("team/app", "v1").await?.expect(&[401])?;
-        let (urls, secret) = (cluster.urls().join(","), cluster.secret_file());
-        let secret = secret.to_str().context("a path")?;
-        let audit = async |arguments: &[&str]| {
-            flotilla(&[&["audit"], arguments, &["--url", &urls, "--secret-file", secret, "--json"]].concat()).await
-        };
-        let records = until_ok(SOON, "all three are recorded", async || {
-            let (done, said) = audit(&["--repository", "*/app"]).await?;
-            ensure!(done, "{said}");
-            let found: Value = serde_json::from_str(&said)?;
-            let records = found["records"].as_array().context("records")?.clone();
-            let is_there = |who: &str, status: u64, path: &str| {
-                records.iter().any(|one| one["who"] == who && one["status"] == status && one["path"] == path)
-            };
-            ensure!(is_there("robot:ci", 201, "/v2/team/app/manifests/v1"), "{said}");
-            ensure!(is_there("robot:ci", 403, "/v2/other/app/blobs/uploads/"), "{said}");
-            ensure!(is_there("anonymous", 401, "/v2/team/app/manifests/v1"), "{said}");
-            Ok(records)
-        })
-        .await?;
-        let pushed = records.iter().find(|one| one["status"] == 201 && one["path"] == "/v2/team/app/manifests/v1");
-        let pushed = pushed.context("the push")?;
-        ensure!(pushed["allowed_by"] == "rules[2]" && pushed["digest"] == image.digest.as_str(), "{pushed}");
-        ensure!(pushed["authenticated_by"] == "robot token" && pushed["tags"][0] == "v1", "{pushed}");
-        ensure!(pushed["revision"].is_u64() && pushed["address"] == "127.0.0.1", "{pushed}");
-        let (_, said) = audit(&["--who", "anonymous"]).await?;
-        ensure!(!said.contains("robot:ci") && !said.contains(&token), "{said}");
-        // Also what no route supports, and a secret in the place of the name.
-        cluster.client().logged_in(&token, "").get("/v2/team/app/nonsense").await?.expect(&[404])?;
-        until_ok(SOON, "it is recorded", async || {
-            let (_, said) = audit(&[]).await?;
-            ensure!(said.contains("/v2/team/app/nonsense") && !said.contains(&token), "{said}");
-            Ok(())
-        })
-        .await?;
-        Ok(())
-    })
-}
-
-#[test]
-fn secrets_are_never_logged_stored_or_returned() -> Result<()> {
-    on_protected_with(&["--log-level", "debug"], async |cluster, root| {
-        let (name, password) = ("reader", add(cluster, &["user", "add", "reader"]).await?);
-        let robot = add(cluster, &["robot", "add", "ci"]).await?;
-        let reader = cluster.client().logged_in(name, &password);
-        let bearer = token(&reader, &["repository:team/app:pull"]).await?;
-        let image = Image::random(&mut rand::rng(), &[2_000]);
-        cluster.client().logged_in("ci", &robot).push("team/app", "v1", &image, Way::Put).await?;
-        reader.manifest("team/app", "v1").await?.expect(&[200])?;
-        cluster.client().authorized(&format!("Bearer {bearer}")).manifest("team/app", "v1").await?.expect(&[200])?;
-        let form = format!("grant_type=password&username={name}&password={password}");
-        let header = [("content-type", "application/x-www-form-urlencoded")];
-        reader.send(Method::POST, "/token", &header, form.into()).await?.expect(&[200])?;
-        let mistyped = format!("{password}-mistyped");
-        cluster.client().logged_in(name, &mistyped).get("/v2/").await?.expect(&[401])?;
-
-        let mut answers = String::new();
-        for (method, path, _) in ROUTES.iter().filter(|(method, path, _)| *method == "GET" && *path != "/token") {
-            let path = path.replace("{repository}", "team/app").replace("{tag}", "v1").replace("{reference}", "v1");
-            let path = path.replace("{kind}/{name}", "user/reader").replace("{digest}", &image.digest);
-            let reply = root.send(method.parse()?, &format!("{path}?since=0&wait=0"), &[], Bytes::new()).await?;
-            answers.push_str(&reply.text());
-        }
-        for node in cluster.nodes() {
-            node.stop().await?;
-        }
-        let secrets = fs::read_to_string(cluster.secret_file())?;
-        let secrets = secrets.lines().filter(|line| line.len() > 40 && !line.starts_with('#'));
-        let basic = BASE64_STANDARD.encode(format!("{name}:{password}"));
-        let planted = secrets.map(str::to_owned).chain([password, robot, bearer, basic, mistyped]).collect::<Vec<_>>();
-        ensure!(planted.len() > 6, "the secret file has no secrets");
-        let mut files = 0;
-        for path in files_below(cluster.folder())?.into_iter().filter(|path| *path != cluster.secret_file()) {
-            files += 1;
-            let content = fs::read(&path)?;
-            for secret in &planted {
-                let is_there = content.windows(secret.len()).any(|window| window == secret.as_bytes());
-                ensure!(!is_there, "{} contains a secret: {secret:.8}…", path.display());
-            }
-        }
-        ensure!(files > 20, "only {files} files");
-        ensure!(!planted.iter().any(|secret| answers.contains(&**secret)), "a response contains a secret");
-        Ok(())
-    })
-}
-
-fn files_below(folder: &Path) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.is_dir() { found.extend(files_below(&path)?) } else { found.push(path) }
-    }
-    Ok(found)
 }
 
 #[test]

@@ -1,0 +1,248 @@
+//! The clients that people use, against a real cluster: an image of several layers goes to one node
+//! and comes back from each, and its digest is the same everywhere. Then the same through a balancer
+//! without affinity.
+
+mod stores;
+
+use std::env;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use chaos_tests::balancer::Balancer;
+use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::fixture::add;
+use chaos_tests::process::{self, Signal};
+use chaos_tests::wait;
+use tokio::sync::Mutex;
+
+use stores::{Dockerd, Stores, push_arguments, search_path, with};
+
+/// What the balancer lets pass per second where a push is to be met on its way: the largest layer takes six seconds.
+const SLOW_BYTES_PER_SECOND: u32 = 1 << 20;
+
+/// Two daemons and two clusters at a time would only make both slow.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_client_pushes_to_one_node_and_pulls_from_all() {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let cluster = Cluster::start(Options::default()).await.expect("a cluster of three");
+    let pulls = every_client(cluster.urls(), None).await;
+    let pulls = cluster.judged(pulls).expect("every client gets back what it pushed");
+    println!("{pulls} pulls, every digest as pushed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_client_logs_in_pushes_and_pulls_through_a_balancer_without_affinity() {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await.expect("a cluster of three");
+    let balancer = Balancer::start(&cluster.urls()).await.expect("a balancer");
+    let password = add(&cluster, &["user", "add", "alice", "--admin"]).await.expect("an account");
+    let pulls = every_client(vec![balancer.url.clone()], Some(format!("alice:{password}"))).await;
+    let pulls = cluster.judged(pulls).expect("every client gets back what it pushed");
+    println!("{pulls} pulls, every digest as pushed");
+}
+
+/// The leader is killed in the middle of each client's push, and nobody helps the client. Its requests and logins go in
+/// turn to the nodes that do not lead: what is on the dying node itself breaks off, and skopeo, for one, does not try
+/// again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logins_and_pushes_of_clients_survive_the_death_of_the_leader() {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await.expect("a cluster of three");
+    let result = pushes_beside_kills(&cluster).await;
+    cluster.judged(result).expect("every client's push survives");
+}
+
+async fn pushes_beside_kills(cluster: &Cluster) -> anyhow::Result<()> {
+    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
+    let password = add(cluster, &["user", "add", "alice", "--admin"]).await?;
+    // Otherwise, this test would not see which node leads.
+    let open = "kind: access\nrules: [{who: [anonymous], may: audit}]";
+    cluster.client().logged_in("alice", &password).apply(open).await?;
+    for client in ["skopeo", "podman", "buildah", "crane"] {
+        let leader = cluster.leader().await?;
+        let others: Vec<_> =
+            cluster.nodes().iter().filter(|node| node.name != leader.name).map(|node| node.url.clone()).collect();
+        let balancer = Balancer::start_slow(&others, SLOW_BYTES_PER_SECOND).await?;
+        let (pushing, host) = (stores.clone(), host_of(&balancer.url));
+        stores.store_login(&format!("alice:{password}"), [&host])?;
+        let push = tokio::task::spawn_blocking(move || pushing.push("killed", client, &host));
+        // As soon as bytes are on their way to some node.
+        upload_opens(cluster, || push.is_finished()).await?;
+        leader.kill();
+        push.await?.with_context(|| format!("{client}, {} killed", leader.name))?;
+        leader.restart()?;
+        cluster.wait_ready(Duration::from_secs(60)).await?;
+        let pulling = stores.clone();
+        tokio::task::spawn_blocking(move || pulling.pulled_alike("killed", client)).await??;
+    }
+    Ok(())
+}
+
+/// Its half of an upload stays behind and is in nobody's way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_push_that_was_interrupted_is_tried_again() {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let cluster = Cluster::start(Options::default()).await.expect("a cluster of three");
+    let result = interrupted_pushes(&cluster).await;
+    cluster.judged(result).expect("the second try succeeds");
+}
+
+async fn interrupted_pushes(cluster: &Cluster) -> anyhow::Result<()> {
+    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
+    let slow = Balancer::start_slow(&cluster.urls(), SLOW_BYTES_PER_SECOND).await?;
+    let balancer = Balancer::start(&cluster.urls()).await?;
+    for client in ["skopeo", "podman", "buildah", "crane"] {
+        let mut first = stores.begin(client, &push_arguments("interrupted", client, &host_of(&slow.url)))?;
+        upload_opens(cluster, || false).await?;
+        process::send(&mut first, Signal::Kill)?;
+        ensure!(!first.wait()?.success(), "{client} was killed");
+        let tag = cluster.client().get(&format!("/v2/interrupted/{client}/manifests/v1")).await?;
+        tag.expect(&[404]).with_context(|| format!("{client}'s push did not end"))?;
+        let (again, host) = (stores.clone(), host_of(&balancer.url));
+        tokio::task::spawn_blocking(move || {
+            again.push("interrupted", client, &host)?;
+            again.pulled_alike("interrupted", client)
+        })
+        .await??;
+    }
+    Ok(())
+}
+
+/// Whatever one client has pulled, all others get while the registry that it came from is down.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_client_pulls_a_cached_image_while_its_registry_is_down() {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let upstream = Cluster::start(Options { nodes: 1, ..Options::default() }).await.expect("another registry");
+    let cluster = Cluster::start(Options::default()).await.expect("a cluster of three");
+    let result = cached_pulls(&upstream, &cluster).await;
+    cluster.judged(result).expect("every client pulls the image");
+}
+
+async fn cached_pulls(upstream: &Cluster, cluster: &Cluster) -> anyhow::Result<()> {
+    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
+    let url = upstream.node(0).url.clone();
+    let settings = format!("upstreams: [{{images: hub.example/library/**, repositories: cached/**, url: '{url}'}}]");
+    cluster.client().apply(&format!("kind: settings\n{settings}\n")).await?;
+    let (first, host) = (stores.clone(), host_of(&url));
+    tokio::task::spawn_blocking(move || {
+        first.push("library", "skopeo", &host)?;
+        first.pulled_alike("cached", "skopeo")
+    })
+    .await??;
+    upstream.node(0).kill();
+    tokio::task::spawn_blocking(move || {
+        stores.pulled_alike("cached", "skopeo")?;
+        let daemon = match present(&["docker", "dockerd", "containerd", "ctr"])? && may_run_a_daemon()? {
+            true => Some(Dockerd::start(&stores)?),
+            false => None,
+        };
+        for (number, host) in stores.hosts.iter().enumerate() {
+            let name = format!("{host}/cached/skopeo:v1");
+            let store = stores.empty(&format!("podman-{number}"));
+            stores.call("podman", &with(&store, &["pull", "--tls-verify=false", &name]))?;
+            if let Some(daemon) = &daemon {
+                daemon.docker(&["pull", &name])?;
+                daemon.docker(&["rmi", &name])?;
+                daemon.ctr(&["pull", "--plain-http", "--snapshotter", "native", &name])?;
+                daemon.ctr(&["rm", "--sync", &name])?;
+            }
+        }
+        Ok(())
+    })
+    .await?
+}
+
+/// An image, and where it lies for each client; nothing if clients are missing.
+async fn prepared(cluster: &Cluster) -> anyhow::Result<Option<Arc<Stores>>> {
+    let hosts = cluster.urls().iter().map(|url| host_of(url)).collect();
+    let prepared = tokio::task::spawn_blocking(move || -> anyhow::Result<_> {
+        if !present(&["buildah", "skopeo", "podman", "crane"])? {
+            return Ok(None);
+        }
+        let stores = Stores::new(hosts)?;
+        stores.build_image()?;
+        stores.layout()?;
+        Ok(Some(Arc::new(stores)))
+    });
+    prepared.await?
+}
+
+/// Waits until some node has an upload open, or the push is over.
+async fn upload_opens(cluster: &Cluster, is_over: impl Fn() -> bool) -> anyhow::Result<()> {
+    wait::until_ok(Duration::from_secs(60), "an upload is open", async || {
+        let mut open = 0.0;
+        for node in cluster.nodes() {
+            open += cluster.metric(node, "flotilla_upload_sessions").await?;
+        }
+        ensure!(open > 0.0 || is_over(), "no upload is open");
+        Ok(())
+    })
+    .await
+}
+
+fn host_of(url: &str) -> String {
+    url.trim_start_matches("http://").to_owned()
+}
+
+/// Runs each client that is installed; how many pulls were compared. The first URL takes the pushes.
+async fn every_client(urls: Vec<String>, login: Option<String>) -> anyhow::Result<usize> {
+    let hosts = urls.iter().map(|url| host_of(url)).collect();
+    // Processes are waited for here, so that the balancer's tasks are not.
+    tokio::task::spawn_blocking(move || {
+        if !present(&["buildah"])? {
+            return Ok(0);
+        }
+        let mut stores = Stores::new(hosts)?;
+        stores.log_in(login)?;
+        stores.build_image()?;
+        let mut pulls = 0;
+        if present(&["skopeo"])? {
+            pulls += stores.skopeo().context("skopeo")?;
+        }
+        if present(&["podman"])? {
+            pulls += stores.podman().context("podman")?;
+        }
+        pulls += stores.buildah().context("buildah")?;
+        if present(&["crane", "oras", "helm", "regctl", "cosign"])? {
+            pulls += stores.crane().context("crane")?;
+            pulls += stores.oras().context("oras")?;
+            pulls += stores.helm().context("helm")?;
+            // These two look at what crane pushed.
+            pulls += stores.regctl().context("regctl")?;
+            pulls += stores.cosign().context("cosign")?;
+        }
+        if present(&["docker", "dockerd", "containerd", "ctr", "skopeo"])? && may_run_a_daemon()? {
+            pulls += stores.docker_and_ctr().context("docker")?;
+        }
+        Ok(pulls)
+    })
+    .await
+    .context("the clients' thread")?
+}
+
+/// Whether these programs are installed. Says what is skipped; in CI nothing may be.
+fn present(programs: &[&str]) -> anyhow::Result<bool> {
+    let path = search_path();
+    let found = |program: &&str| env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    let missing: Vec<_> = programs.iter().copied().filter(|program| !found(program)).collect();
+    if missing.is_empty() {
+        return Ok(true);
+    }
+    skip(&format!("not installed: {}", missing.join(", ")))
+}
+
+fn may_run_a_daemon() -> anyhow::Result<bool> {
+    let user = fs::metadata("/proc/self").context("/proc/self")?.uid();
+    if user == 0 { Ok(true) } else { skip("docker and ctr: dockerd needs root") }
+}
+
+fn skip(reason: &str) -> anyhow::Result<bool> {
+    ensure!(env::var_os("CI").is_none(), "in CI nothing is skipped; {reason}");
+    println!("skipped: {reason}");
+    Ok(false)
+}
