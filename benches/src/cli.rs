@@ -78,7 +78,7 @@ pub(crate) struct RunArgs {
 pub(crate) struct PlanArgs {
     /// Workloads to run, comma-separated; `all` runs each.
     #[arg(long, value_delimiter = ',', required = true)]
-    pub(crate) workload: Vec<crate::workload::Name>,
+    pub(crate) workload: Vec<Name>,
     /// Timed rounds per case and registry.
     #[arg(long, default_value_t = 5)]
     pub(crate) rounds: u32,
@@ -124,6 +124,31 @@ pub(crate) struct PlanArgs {
     /// Write all samples as JSON to this file (`-`: standard output, instead of the table).
     #[arg(long)]
     pub(crate) json: Option<std::path::PathBuf>,
+}
+
+/// The workloads by name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Name {
+    /// Many small images: config, three layers of 4 KiB, manifest.
+    PushSmall,
+    /// One large layer, in one PUT and in PATCH chunks.
+    PushLarge,
+    /// Small images by tag, with all their blobs.
+    PullSmall,
+    /// One large layer, by one client and by many.
+    PullLarge,
+    /// Manifests by tag, by digest, and HEAD.
+    ManifestGet,
+    /// The tag list of a large repository: all pages, the first one, the last one.
+    Tags,
+    /// Nine pulls of small images to one push.
+    Mixed,
+    /// Tags moved to new manifests: the rate of metadata writes.
+    TagMove,
+    /// HEAD of blobs that do not exist.
+    ColdBlob,
+    /// All of the above.
+    All,
 }
 
 /// How a small blob is uploaded.

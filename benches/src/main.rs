@@ -21,10 +21,10 @@ use clap::Parser;
 use rand::{RngCore, rngs::OsRng};
 
 use crate::{
-    cli::{Cli, Command, LimitsArgs, PlanArgs},
+    cli::{Cli, Command, LimitsArgs, Name, PlanArgs},
     registry::Registry,
     report::CaseReport,
-    workload::{Name, Plan, cases},
+    workload::{Plan, cases},
 };
 
 /// Exit status when requests failed and `--tolerate-errors` was not given.

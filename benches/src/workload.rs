@@ -17,36 +17,11 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use crate::{
-    cli::{PlanArgs, Verify},
+    cli::{Name, PlanArgs, Verify},
     content::Generator,
     measure::{RoundSize, Tally},
     registry::Registry,
 };
-
-/// The workloads by name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Name {
-    /// Many small images: config, three layers of 4 KiB, manifest.
-    PushSmall,
-    /// One large layer, in one PUT and in PATCH chunks.
-    PushLarge,
-    /// Small images by tag, with all their blobs.
-    PullSmall,
-    /// One large layer, by one client and by many.
-    PullLarge,
-    /// Manifests by tag, by digest, and HEAD.
-    ManifestGet,
-    /// The tag list of a large repository: all pages, the first one, the last one.
-    Tags,
-    /// Nine pulls of small images to one push.
-    Mixed,
-    /// Tags moved to new manifests: the rate of metadata writes.
-    TagMove,
-    /// HEAD of blobs that do not exist.
-    ColdBlob,
-    /// All of the above.
-    All,
-}
 
 /// What the rate of a case counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

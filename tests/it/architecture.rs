@@ -9,6 +9,9 @@ use toml::{Table, Value};
 
 const OURS: [&str; 4] = ["flotilla", "flotilla-raft", "flotilla-storage", "chaos-tests"];
 
+const SOURCES: [&str; 7] =
+    ["src", "raft/src", "storage/src", "client/src", "chaos-tests/src", "simulation/src", "benches/src"];
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -133,7 +136,7 @@ fn origin(modules: &BTreeMap<Module, String>, path: Module) -> Module {
 /// Each file or folder can be understood with what lies below it: none uses a neighbour that uses it.
 #[test]
 fn modules_form_no_circle() -> Result<()> {
-    for folder in ["src", "raft/src", "storage/src"] {
+    for folder in SOURCES {
         let found = circles(&modules(folder)?);
         ensure!(found.is_empty(), "modules of {folder} that use each other: {found:?}");
     }
@@ -152,7 +155,7 @@ fn a_circle_inside_a_folder_is_found() {
 #[test]
 fn no_name_stands_for_five_types() -> Result<()> {
     let mut types = BTreeMap::<String, Vec<String>>::new();
-    for folder in ["src", "raft/src", "storage/src", "chaos-tests/src", "simulation/src", "benches/src"] {
+    for folder in SOURCES {
         for (module, code) in modules(folder)? {
             for line in code.lines() {
                 let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
