@@ -191,7 +191,7 @@ impl Replication {
     }
 
     /// Counts the peers that seal their own copies of the upload. If there are none, sends the file to all replicas.
-    pub(crate) fn expect(&mut self, promises: Vec<(NodeId, JoinHandle<Option<u64>>)>) {
+    pub(crate) fn count_or_send(&mut self, promises: Vec<(NodeId, JoinHandle<Option<u64>>)>) {
         if promises.is_empty() {
             self.replicate_to(self.wanted.replicas.saturating_sub(1));
         }

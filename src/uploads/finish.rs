@@ -115,7 +115,7 @@ impl Turn {
         }
         blobs.tally().stored(&digest);
         self.sealed(digest, size);
-        replication.expect(promises);
+        replication.count_or_send(promises);
         Ok(replication)
     }
 

@@ -26,7 +26,7 @@ pub(super) fn link(
     if let Some(refusal) = over_quota(state, repository, digest, size)? {
         return Ok(Err(refusal));
     }
-    let mut blob = keep_body(state, digest, size, body)?;
+    let mut blob = record_body(state, digest, size, body)?;
     let inline = matches!(body, Body::Inline(_));
     put_link(state, repository, digest, &mut blob, inline)?;
     uses::put_blob(state, digest, blob, state.time_ms())?;
@@ -142,7 +142,7 @@ fn holders_remain(state: &State<'_>, body: &Body) -> bool {
 }
 
 /// Records where the digest's bytes are stored. The caller counts the use and stores the record.
-pub(super) fn keep_body(
+pub(super) fn record_body(
     state: &mut State<'_>,
     digest: &Digest,
     size: u64,

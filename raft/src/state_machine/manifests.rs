@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::blobs::{bytes_missing, keep_body};
+use super::blobs::{bytes_missing, record_body};
 use super::{Applied, State, blobs, blocks, history, keys, sizes, tags, uses};
 use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
@@ -45,7 +45,7 @@ pub(super) fn put(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) ->
     if is_new && let Some(refusal) = sizes::over_quota(state, &put.repository, put.size, is_attached)? {
         return Ok(Err(refusal));
     }
-    let mut blob = keep_body(state, &put.digest, put.size, &put.body)?;
+    let mut blob = record_body(state, &put.digest, put.size, &put.body)?;
     if is_new {
         blob.manifests += 1;
         sizes::begin(state, &key, &put.repository, &mut blob)?;
