@@ -22,6 +22,7 @@ use crate::http::readiness::Readiness;
 use crate::kubernetes::{Controller, Installation, Kubernetes, Notice};
 use crate::node::{Certificates, Node};
 use crate::node_id::node_id_text;
+use crate::peer_client::PeerClient;
 use crate::ports::{self, Ports, bind};
 use crate::secret::ClusterSecret;
 use crate::uploads::Uploads;
@@ -115,7 +116,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let dialer = secret.dialer()?;
     let started = Consensus::start(options(&config, node_id, clusters), &dialer).await;
     let consensus = started.map_err(|problem| with_remedy(problem.into(), &config))?;
-    let blobs = Blobs::new(consensus.clone(), disk, config.clone(), &dialer)?;
+    let blobs = Blobs::new(consensus.clone(), disk, config.clone(), PeerClient::new(&dialer)?);
     let node = web::Data::new(Node::new(blobs, secret, certificates, audit, kubernetes, installation));
 
     let ports = Ports::serve(&node, clients, peer_listener).await?;

@@ -20,6 +20,7 @@ use crate::http::readiness::Readiness;
 use crate::http::record::RequestMetrics;
 use crate::kubernetes::{Installation, Kubernetes};
 use crate::oci::Oci;
+use crate::peer_client::PeerClient;
 use crate::problems::Problems;
 use crate::running::Running;
 use crate::secret::ClusterSecret;
@@ -31,6 +32,8 @@ use crate::upstream::Fetcher;
 pub(crate) struct Node {
     pub(crate) config: Arc<Config>,
     pub(crate) consensus: Consensus,
+    /// Calls the other nodes.
+    pub(crate) peers: PeerClient,
     pub(crate) documents: InForce,
     pub(crate) secret: ClusterSecret,
     pub(crate) certificates: Certificates,
@@ -103,6 +106,7 @@ impl Node {
             guard: Data::new(guard),
             problems: Problems::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
+            peers: blobs.peers().clone(),
             config,
             consensus,
             documents,

@@ -127,8 +127,8 @@ impl PeerClient {
         }
     }
 
-    /// Whether the peer keeps a blob, according to the layout at this revision. False if the peer has another layout.
-    pub(crate) async fn keeps(&self, peer: &Member, digest: &Digest, layout: u64) -> Result<bool, PeerError> {
+    /// Whether the peer holds a blob, according to the layout at this revision. False if the peer has another layout.
+    pub(crate) async fn holds(&self, peer: &Member, digest: &Digest, layout: u64) -> Result<bool, PeerError> {
         let request = self.control.head(self.blob_url(peer, digest)).query(&[("layout", layout)]);
         match self.send(peer, request).await {
             Ok(_) => Ok(true),

@@ -49,7 +49,7 @@ pub(crate) async fn search_all(node: &Node, request: &HttpRequest) -> Result<Aud
     let mut records = search(node, request).await?;
     let (members, own) = (node.consensus.members(), node.consensus.node_id());
     let others = members.iter().filter(|member| member.id != own).map(async |member| {
-        node.blobs.peers().audit::<Vec<AuditRecord<'static>>>(member, request.query_string()).await.map_err(|error| {
+        node.peers.audit::<Vec<AuditRecord<'static>>>(member, request.query_string()).await.map_err(|error| {
             tracing::debug!(%error, "a node did not search its audit log");
             member.record.name.clone()
         })

@@ -25,7 +25,6 @@ mod writer;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_raft::network::Dialer;
 use flotilla_raft::{BlobCounts, Consensus, NodeId, Replicas};
 use flotilla_storage::{BlobStore, Digest, StorageError};
 use futures::Stream;
@@ -88,18 +87,10 @@ struct BlobsInner {
 }
 
 impl Blobs {
-    /// `dialer` connects to the other nodes.
-    ///
-    /// # Errors
-    /// The HTTP client could not be set up.
-    pub(crate) fn new(
-        consensus: Consensus,
-        disk: BlobStore,
-        config: Arc<Config>,
-        dialer: &Dialer,
-    ) -> Result<Self, reqwest::Error> {
+    /// `disk` has this node's files, and `peers` reaches those of the other nodes.
+    pub(crate) fn new(consensus: Consensus, disk: BlobStore, config: Arc<Config>, peers: PeerClient) -> Self {
         let inner = BlobsInner {
-            peers: PeerClient::new(dialer)?,
+            peers,
             // Each of the other nodes may have as many open sessions as this one.
             copies: UploadCopies::new(config.max_uploads.saturating_mul(config.replicas)),
             claims: Claims::default(),
@@ -110,7 +101,7 @@ impl Blobs {
             disk,
             config,
         };
-        Ok(Self { inner: Arc::new(inner) })
+        Self { inner: Arc::new(inner) }
     }
 
     /// This node's id.

@@ -83,7 +83,7 @@ async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, S
 }
 
 async fn ask(node: &Node, member: &Member) -> Health {
-    match node.blobs.peers().health(member, PATIENCE).await {
+    match node.peers.health(member, PATIENCE).await {
         Ok(health) => health,
         // Releases before 0.13.
         Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Health::default(),

@@ -43,8 +43,8 @@ impl Upkeep {
     /// # Errors
     /// There is no quorum, or this node's disk failed.
     pub(crate) async fn collect(&self) -> Result<(Collected, u64), CollectError> {
-        let (own, members) = (self.blobs.node_id(), self.blobs.consensus().members());
-        let others = members.iter().filter(|member| member.id != own && self.blobs.consensus().reachable(member.id));
+        let (own, members) = (self.blobs.node_id(), self.consensus.members());
+        let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
         let asked = others.map(|peer| async move {
             let orphans = self.blobs.peers().collect_orphans(peer).await;
             orphans.unwrap_or_else(|error| {
@@ -70,7 +70,7 @@ impl Upkeep {
     /// Proposes manifests that have had no tag for longer than the rules allow. Leaves out repositories with retention
     /// rules that have not been in force for the time `notice`. Returns how many were collected.
     async fn collect_untagged(&self, notice: Duration) -> Result<u64, CollectError> {
-        if !self.blobs.consensus().rules().collects_untagged() {
+        if !self.consensus.rules().collects_untagged() {
             return Ok(0);
         }
         self.report_pulls().await?;
@@ -81,8 +81,8 @@ impl Upkeep {
         loop {
             let (upkeep, last, retention, in_use) = (self.clone(), after.clone(), retention.clone(), in_use.clone());
             let page = blocking(move || {
-                let now_ms = upkeep.blobs.consensus().now_ms();
-                let registry = upkeep.blobs.consensus().registry();
+                let now_ms = upkeep.consensus.now_ms();
+                let registry = upkeep.consensus.registry();
                 let page = registry.repositories(last.as_ref().map(RepositoryName::as_str), WALKED_AT_ONCE)?;
                 let found = page.into_iter().map(|repository| {
                     let kept = retention.kept(&repository);
@@ -137,7 +137,7 @@ impl Upkeep {
     }
 
     async fn propose(&self, command: Command) -> Result<(Collected, u64), ProposeError> {
-        let answer = self.blobs.consensus().propose(Uuid::new_v4(), command).await?;
+        let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
         match answer.result {
             Ok(Outcome::Collected(collected)) => Ok((collected, answer.revision)),
             // A request is only refused if it waited for too long, and then it may have been applied.
@@ -163,13 +163,13 @@ impl Upkeep {
     /// Files that no name in this node's state refers to. Those younger than the grace time are left out, because they
     /// may still get a name.
     fn orphans(&self) -> Result<Vec<Digest>, StorageError> {
-        let grace = Duration::from_millis(self.blobs.consensus().rules().garbage_grace_ms());
+        let grace = Duration::from_millis(self.consensus.rules().garbage_grace_ms());
         let (mut orphans, mut failed) = (Vec::new(), None);
         self.blobs.disk().for_each(&mut |digest, _| {
             if orphans.len() >= ORPHANS_MAX || failed.is_some() {
                 return;
             }
-            match self.blobs.consensus().registry().file_blob(&digest) {
+            match self.consensus.registry().file_blob(&digest) {
                 Ok(Some(_)) => {}
                 Ok(None) => {
                     if self.blobs.disk().age(&digest).is_some_and(|age| age >= grace) {
@@ -186,7 +186,7 @@ impl Upkeep {
     pub(super) async fn collect_by_itself(self, task: Task) {
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut applied = self.blobs.consensus().applied_blobs();
+        let mut applied = self.consensus.applied_blobs();
         let mut next_walk = Instant::now();
         loop {
             tokio::select! {
@@ -209,7 +209,7 @@ impl Upkeep {
                     let (collected, _) = self.collect_due().await?;
                     tracing::info!(?collected, "collected unused data");
                 }
-                if next_walk <= Instant::now() && self.blobs.consensus().quorum_reachable() {
+                if next_walk <= Instant::now() && self.consensus.quorum_reachable() {
                     let orphans = self.collect_orphans().await?;
                     next_walk = Instant::now() + WALK_EVERY;
                     if orphans > 0 {
@@ -225,7 +225,7 @@ impl Upkeep {
     /// Deletes the tags and untagged images that the rules do not keep, again and again.
     pub(super) async fn retain_by_itself(self, task: Task) {
         loop {
-            if !self.blobs.consensus().quorum_reachable() {
+            if !self.consensus.quorum_reachable() {
                 tokio::time::sleep(LOOK_EVERY).await;
                 continue;
             }
@@ -247,8 +247,8 @@ impl Upkeep {
 
     /// Whether this node decides what is due: it is the leader, and its clock agrees with the others.
     fn may_collect(&self) -> bool {
-        let leads = self.blobs.consensus().leader() == Some(self.blobs.node_id());
-        if leads && !self.blobs.consensus().clock_agrees() {
+        let leads = self.consensus.leader() == Some(self.blobs.node_id());
+        if leads && !self.consensus.clock_agrees() {
             tracing::warn!(
                 "garbage collection is paused: this node is the leader, but its clock differs too much from the others"
             );
@@ -261,15 +261,17 @@ impl Upkeep {
         if !self.may_collect() {
             return Ok(false);
         }
-        let consensus = self.blobs.consensus().clone();
+        let consensus = self.consensus.clone();
         blocking(move || consensus.registry().garbage_due(&consensus.rules(), consensus.now_ms())).await?
     }
 
     /// Removes collected files.
     pub(super) async fn remove_collected(self, task: Task) {
-        let mut applied = self.blobs.consensus().applied_blobs();
+        let mut applied = self.consensus.applied_blobs();
+        // There may be nothing to delete for days, and a task without any success looks stuck.
+        task.succeeded();
         loop {
-            let digests = self.blobs.consensus().promises().to_delete(REMOVED_AT_ONCE);
+            let digests = self.consensus.promises().to_delete(REMOVED_AT_ONCE);
             if !digests.is_empty() {
                 let upkeep = self.clone();
                 task.report(blocking(move || upkeep.remove(digests)).await.flatten());
@@ -286,7 +288,7 @@ impl Upkeep {
         for digest in digests {
             // Only the name is removed under the lock of the promises. The bytes take longer, and are removed when
             // `taken` is dropped.
-            let taken = self.blobs.consensus().promises().remove(&digest, || self.blobs.disk().take_out(&digest));
+            let taken = self.consensus.promises().remove(&digest, || self.blobs.disk().take_out(&digest));
             match taken {
                 Some(Ok(_taken)) => self.blobs.tally().forget(&digest),
                 // The next comparison of all files finds it.

@@ -15,7 +15,7 @@ impl Upkeep {
         let mut has_begun = false;
         loop {
             let command = Command::DeleteRepository { repository: repository.clone() };
-            let answer = self.blobs.consensus().propose(Uuid::new_v4(), command).await?;
+            let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
             match answer.result {
                 Ok(Outcome::Unfinished) => has_begun = true,
                 // The leader, or a repeated request, has deleted the rest.
@@ -29,7 +29,7 @@ impl Upkeep {
 
     /// Continues deletions that other nodes began.
     pub(super) async fn finish_deletions(&self) -> Result<(), CollectError> {
-        let registry = self.blobs.consensus().registry().clone();
+        let registry = self.consensus.registry().clone();
         for repository in blocking(move || registry.deletions()).await?? {
             let name = repository.to_string();
             match self.delete_repository(repository).await?.result {

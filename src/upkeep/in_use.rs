@@ -68,12 +68,12 @@ impl Upkeep {
     /// # Errors
     /// The API server does not say what runs, so nothing may be deleted.
     pub(crate) async fn in_use(&self) -> Result<InUse, CollectError> {
-        let (documents, registry) = (self.documents().clone(), self.blobs.consensus().registry().clone());
+        let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
         let signers = blocking(move || documents.signers(&registry)).await??;
         let signatures = signers.iter().filter_map(|signer| signer.repository.clone()).collect();
         let Some(installation) = &self.own.installation else { return Ok(InUse { signatures, ..InUse::default() }) };
         let references = installation.images().await.map_err(CollectError::Kubernetes)?;
-        let (documents, registry) = (self.documents().clone(), self.blobs.consensus().registry().clone());
+        let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
         let rules = blocking(move || documents.settings(&registry).map(|settings| ImageRules::of(&settings))).await??;
         Ok(InUse { signatures, ..InUse::of(references, &rules) })
     }

@@ -14,9 +14,10 @@ mod surplus;
 
 use std::sync::Arc;
 
-use flotilla_raft::Tasks;
+use flotilla_raft::{Consensus, Tasks};
 
 use crate::blobs::Blobs;
+use crate::config::Config;
 use crate::documents::in_force::InForce;
 use crate::kubernetes::Installation;
 use byte_rate::Rate;
@@ -29,6 +30,8 @@ pub(crate) use scrub::{NodeScrub, Verification, take_back};
 /// The upkeep of this node's blobs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Upkeep {
+    config: Arc<Config>,
+    consensus: Consensus,
     blobs: Blobs,
     own: Arc<Own>,
 }
@@ -48,7 +51,7 @@ struct Own {
 impl Upkeep {
     /// Nothing runs until [`Upkeep::start`].
     pub(crate) fn new(blobs: Blobs, documents: InForce, installation: Option<Installation>) -> Self {
-        let config = blobs.config();
+        let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
         let own = Own {
             repair_rate: Rate::new(config.repair_rate.as_u64()),
             scrub: Scrub::new(&config.data_dir, config.scrub_period),
@@ -57,7 +60,7 @@ impl Upkeep {
             documents,
             installation,
         };
-        Self { blobs, own: Arc::new(own) }
+        Self { config, consensus, blobs, own: Arc::new(own) }
     }
 
     pub(crate) fn documents(&self) -> &InForce {
@@ -68,7 +71,7 @@ impl Upkeep {
     pub(crate) fn start(&self, tasks: &Tasks) {
         tasks.spawn("repair", |task| repair::Repair::new(self.clone()).run(task));
         tasks.every("pull times", pulls::REPORT_EVERY, self, |this| async move {
-            this.pulls().report(this.blobs.consensus()).await
+            this.pulls().report(&this.consensus).await
         });
         tasks.spawn("garbage collection", |task| self.clone().collect_by_itself(task));
         tasks.spawn("retention", |task| self.clone().retain_by_itself(task));
@@ -80,7 +83,7 @@ impl Upkeep {
 
     /// Saves what the stopped tasks only had in memory.
     pub(crate) async fn finish(self) {
-        if let ((), Err(error)) = futures::join!(self.save_scrub(), self.pulls().report(self.blobs.consensus())) {
+        if let ((), Err(error)) = futures::join!(self.save_scrub(), self.pulls().report(&self.consensus)) {
             tracing::warn!(%error, "cannot record which images were pulled");
         }
     }

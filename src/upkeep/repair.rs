@@ -97,7 +97,7 @@ impl Repair {
 
     /// Runs until told to stop.
     pub(super) async fn run(mut self, task: Task) {
-        let mut applied = self.upkeep.blobs.consensus().applied_blobs();
+        let mut applied = self.upkeep.consensus.applied_blobs();
         loop {
             let stepped = self.step().await;
             if stepped.is_err() {
@@ -131,7 +131,7 @@ impl Repair {
     fn applied(&mut self, event: AppliedBlob) {
         match event {
             AppliedBlob::Linked { digest, size, replicas } => {
-                let default = self.upkeep.blobs.config().replicas;
+                let default = self.upkeep.config.replicas;
                 self.upkeep.blobs.replicas().write().linked(&digest, replicas, default);
                 self.committed(digest, size);
             }
@@ -141,7 +141,7 @@ impl Repair {
     }
 
     async fn step(&mut self) -> Result<(), StorageError> {
-        let consensus = self.upkeep.blobs.consensus();
+        let consensus = &self.upkeep.consensus;
         let current = Compared { layout: consensus.layout_revision(), rules: consensus.rules().revision() };
         let is_due = self.scan.is_none() && (self.missed || self.next_scan <= Instant::now());
         if current != self.compared || is_due {
@@ -151,7 +151,7 @@ impl Repair {
         self.scan_a_page().await?;
         self.look_for_fresh().await?;
         self.begin_fetches();
-        self.upkeep.blobs.consensus().set_blob_counts(self.upkeep.blobs.counts());
+        self.upkeep.consensus.set_blob_counts(self.upkeep.blobs.counts());
         Ok(())
     }
 
@@ -218,7 +218,7 @@ impl Repair {
     async fn begin_scan(&mut self) -> Result<(), StorageError> {
         let started = Instant::now();
         (self.scan, self.missed) = (None, false);
-        let (consensus, default) = (self.upkeep.blobs.consensus().clone(), self.upkeep.blobs.config().replicas);
+        let (consensus, default) = (self.upkeep.consensus.clone(), self.upkeep.config.replicas);
         let replicas = blocking(move || consensus.registry().replicas(&consensus.rules(), default)).await??;
         *self.upkeep.blobs.replicas().write() = replicas;
         self.scan = Some(Scan { started, after: None, seen: ScannedBlobs::default() });
@@ -227,7 +227,7 @@ impl Repair {
 
     async fn scan_a_page(&mut self) -> Result<(), StorageError> {
         let Some(mut scan) = self.scan.take() else { return Ok(()) };
-        let (registry, after) = (self.upkeep.blobs.consensus().registry().clone(), scan.after);
+        let (registry, after) = (self.upkeep.consensus.registry().clone(), scan.after);
         let page = blocking(move || registry.file_blobs(after.as_ref(), SCAN_ROWS)).await??;
         self.compare(page.blobs).await?.iter().for_each(|(digest, _)| scan.seen.add(digest));
         if page.next.is_some() {
@@ -317,7 +317,7 @@ fn as_recv_error(error: TryRecvError) -> RecvError {
 impl Upkeep {
     /// Whether this node has a blob of this size, and whether it should have it. Reads the disk.
     pub(super) fn look_for(&self, digest: &Digest, size: u64) -> Result<Presence, StorageError> {
-        let (own, members) = (self.blobs.node_id(), self.blobs.consensus().members());
+        let (own, members) = (self.blobs.node_id(), self.consensus.members());
         let placed = placement::placed(digest, &members, self.blobs.copies_of(digest));
         // Other nodes may have a copy, which can replace a file that cannot be accessed.
         let found = self.blobs.disk().size(digest).unwrap_or_else(|error| {
@@ -377,7 +377,7 @@ impl Upkeep {
             }
         }
         // A scan may find a blob just before it is collected.
-        let registry = self.blobs.consensus().registry().clone();
+        let registry = self.consensus.registry().clone();
         if blocking(move || registry.file_blob(&digest)).await??.is_none() {
             self.blobs.tally().forget_missing(&digest);
             return Ok(false);

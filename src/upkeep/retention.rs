@@ -69,7 +69,7 @@ pub(crate) struct Expired {
 impl Upkeep {
     pub(super) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
         let upkeep = self.clone();
-        Ok(blocking(move || upkeep.documents().retention(upkeep.blobs.consensus().registry())).await??)
+        Ok(blocking(move || upkeep.documents().retention(upkeep.consensus.registry())).await??)
     }
 
     /// The tags that no rule keeps now, with up to `limit` of them in the list.
@@ -125,7 +125,7 @@ impl Upkeep {
             let found = self.expired_by(in_force.content.clone(), FOUND_MAX).await?;
             let mut round = 0;
             for tags in found.tags.chunks(ONE_ENTRY) {
-                let changed_at = self.blobs.consensus().registry().kind_revision("retention")?;
+                let changed_at = self.consensus.registry().kind_revision("retention")?;
                 if changed_at != in_force.revision {
                     return Ok(deleted + round);
                 }
@@ -143,7 +143,7 @@ impl Upkeep {
     }
 
     async fn delete_tags(&self, tags: Vec<ExpiredTag>) -> Result<u64, CollectError> {
-        let registry = self.blobs.consensus().registry().clone();
+        let registry = self.consensus.registry().clone();
         let changes = blocking(move || {
             let mut changes = Vec::new();
             for ExpiredTag { repository, tag, digest, moved_ms, .. } in tags {
@@ -157,7 +157,7 @@ impl Upkeep {
         });
         let mut changes = changes.await??;
         while !changes.is_empty() {
-            let proposed = self.blobs.consensus().propose(Uuid::new_v4(), Command::MoveTags(changes.clone()));
+            let proposed = self.consensus.propose(Uuid::new_v4(), Command::MoveTags(changes.clone()));
             match actor::on_behalf_of(ACTOR.into(), proposed).await?.result {
                 Ok(_) => break,
                 // It was moved or deleted in the meantime.
@@ -174,7 +174,7 @@ impl Upkeep {
     }
 
     pub(super) fn is_in_force_for(&self, rules: &Versioned<RetentionRules>, time: Duration) -> bool {
-        let known_ms = self.blobs.consensus().now_ms().saturating_sub(rules.since_ms);
+        let known_ms = self.consensus.now_ms().saturating_sub(rules.since_ms);
         Duration::from_millis(known_ms) >= time
     }
 
@@ -197,7 +197,7 @@ impl Upkeep {
     ) -> Result<(), StorageError> {
         let mut after = None::<RepositoryName>;
         loop {
-            let registry = self.blobs.consensus().registry();
+            let registry = self.consensus.registry();
             let page = registry.repositories(after.as_ref().map(RepositoryName::as_str), PAGE)?;
             for repository in &page {
                 if let Some(kept) = rules.kept(repository) {
@@ -232,12 +232,12 @@ impl Upkeep {
             Ok(())
         })?;
         let oldest_kept = newest.pop().map(|Reverse(oldest)| oldest);
-        let (now_ms, rules) = (self.blobs.consensus().now_ms(), self.blobs.consensus().rules());
+        let (now_ms, rules) = (self.consensus.now_ms(), self.consensus.rules());
         let reason: Arc<str> = kept.reason().into();
         self.each_tag(repository, |tag| {
             let age = Duration::from_millis(now_ms.saturating_sub(tag.moved_ms));
             let runs = in_use.has_tag(repository, &tag.tag) || in_use.has_digest(repository, &tag.digest);
-            let is_evidence = self.blobs.consensus().registry().blocked_by(&tag.digest)?.is_some();
+            let is_evidence = self.consensus.registry().blocked_by(&tag.digest)?.is_some();
             if runs || is_evidence || self.is_companion(repository, &tag.tag, in_use)? {
                 return Ok(());
             }
@@ -255,7 +255,7 @@ impl Upkeep {
     /// can be restored.
     fn is_companion(&self, repository: &RepositoryName, tag: &Tag, in_use: &InUse) -> Result<bool, StorageError> {
         let Some(subject) = tag.companion_of() else { return Ok(false) };
-        let registry = self.blobs.consensus().registry();
+        let registry = self.consensus.registry();
         Ok(in_use.holds_signatures(repository)
             || registry.manifest(repository, &subject)?.is_some()
             || registry.former_manifest(repository, &subject)?.is_some())
@@ -271,7 +271,7 @@ impl Upkeep {
         used_ms: u64,
     ) -> Result<bool, StorageError> {
         let Some(within) = kept.pulled else { return Ok(false) };
-        let (registry, now_ms) = (self.blobs.consensus().registry(), self.blobs.consensus().now_ms());
+        let (registry, now_ms) = (self.consensus.registry(), self.consensus.now_ms());
         let is_recent = |time_ms, within| Duration::from_millis(now_ms.saturating_sub(time_ms)) < within;
         // Until pulls have been recorded for this time, the last one may be unknown.
         if is_recent(used_ms, within)
@@ -295,7 +295,7 @@ impl Upkeep {
         kept: Option<&Kept<'_>>,
         in_use: &InUse,
     ) -> Result<Vec<Untagged>, StorageError> {
-        let consensus = self.blobs.consensus();
+        let consensus = &self.consensus;
         let mut found = Vec::new();
         for untagged in consensus.registry().untagged(repository, &consensus.rules())? {
             let is_kept = match kept {
@@ -320,8 +320,8 @@ impl Upkeep {
 
     /// Makes all nodes report which manifests their clients pulled, and waits until this one has applied that.
     pub(super) async fn report_pulls(&self) -> Result<(), CollectError> {
-        let (own, members) = (self.blobs.node_id(), self.blobs.consensus().members());
-        let others = members.iter().filter(|member| member.id != own && self.blobs.consensus().reachable(member.id));
+        let (own, members) = (self.blobs.node_id(), self.consensus.members());
+        let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
         let asked = others.map(|member| async move {
             match self.blobs.peers().report_pulls(member).await {
                 // Releases that record no pulls.
@@ -330,8 +330,8 @@ impl Upkeep {
             }
         });
         let (here, elsewhere) =
-            futures::join!(self.pulls().report(self.blobs.consensus()), futures::future::try_join_all(asked));
-        self.blobs.consensus().read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
+            futures::join!(self.pulls().report(&self.consensus), futures::future::try_join_all(asked));
+        self.consensus.read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
         here.and(elsewhere.map(drop).map_err(Into::into)).map_err(CollectError::Pulls)
     }
 
@@ -340,7 +340,7 @@ impl Upkeep {
         repository: &RepositoryName,
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let (registry, mut after) = (self.blobs.consensus().registry(), None::<Tag>);
+        let (registry, mut after) = (self.consensus.registry(), None::<Tag>);
         loop {
             let page = registry.tag_records(repository, after.as_ref(), PAGE)?;
             after = page.last().map(|(tag, _)| tag.clone());
@@ -356,7 +356,7 @@ impl Upkeep {
 
     /// The size of the blobs that a repository no longer needs when these manifests lose so many tags.
     fn size_of(&self, repository: &RepositoryName, manifests: HashMap<Digest, usize>) -> Result<u64, StorageError> {
-        let registry = self.blobs.consensus().registry();
+        let registry = self.consensus.registry();
         let (mut uses, mut bytes) = (HashMap::<Digest, u64>::new(), 0);
         let mut unneeded = HashMap::new();
         for (digest, tags) in manifests {

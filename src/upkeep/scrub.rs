@@ -193,7 +193,7 @@ impl Upkeep {
 
     /// The scrubs of all members, sorted by name. With `start`, each member begins a pass.
     pub(crate) async fn scrubs(&self, start: bool) -> Vec<NodeScrub> {
-        let members = self.blobs.consensus().members();
+        let members = self.consensus.members();
         let asked = members.iter().map(async |member| {
             let scrub = match member.id == self.blobs.node_id() {
                 true => {
@@ -216,7 +216,7 @@ impl Upkeep {
     pub(super) async fn scrub_by_itself(self, task: Task) {
         let mut is_asked = false;
         loop {
-            if is_asked || self.scrub().is_due(self.blobs.consensus().now_ms()) {
+            if is_asked || self.scrub().is_due(self.consensus.now_ms()) {
                 is_asked = tokio::select! {
                     // Requested during a pass: begin again without waiting.
                     () = self.scrub().asked.notified(), if !is_asked => true,
@@ -244,7 +244,7 @@ impl Upkeep {
             pass.began_ms == 0 || pass.ended_ms.is_some()
         };
         if is_asked || is_over {
-            self.scrub().begin(self.blobs.consensus().now_ms());
+            self.scrub().begin(self.consensus.now_ms());
         }
         if let Err(error) = self.pass_at(is_asked, task).await {
             task.report(Err(error));
@@ -254,7 +254,7 @@ impl Upkeep {
         }
         let pass = {
             let mut pass = self.scrub().pass.lock();
-            pass.ended_ms = Some(self.blobs.consensus().now_ms());
+            pass.ended_ms = Some(self.consensus.now_ms());
             pass.clone()
         };
         tracing::info!(files = pass.checked, bytes = pass.checked_bytes, damaged = pass.damaged, "verified all files");
@@ -274,12 +274,12 @@ impl Upkeep {
             returned.iter().try_for_each(|digest| upkeep.count(digest))
         })
         .await??;
-        let mut bytes = if is_asked { self.blobs.config().repair_rate.as_u64() } else { self.slow_rate() };
+        let mut bytes = if is_asked { self.config.repair_rate.as_u64() } else { self.slow_rate() };
         let mut rate = Rate::new(bytes);
         let mut written = Instant::now();
         let mut after = self.scrub().pass.lock().after.as_ref().and_then(|after| after.parse::<Digest>().ok());
         loop {
-            let (registry, from) = (self.blobs.consensus().registry().clone(), after);
+            let (registry, from) = (self.consensus.registry().clone(), after);
             let page = blocking(move || registry.file_blobs(from.as_ref(), PAGE)).await??;
             for (digest, size) in page.blobs {
                 // The size of all files is only known some time after the start, and changes. The rate is not adjusted
@@ -418,7 +418,7 @@ impl Upkeep {
 
     /// Looks for a file again, and counts it. Blocks.
     fn count(&self, digest: &Digest) -> Result<(), StorageError> {
-        if let Some(size) = self.blobs.consensus().registry().file_blob(digest)? {
+        if let Some(size) = self.consensus.registry().file_blob(digest)? {
             self.blobs.tally().record(digest, size, self.look_for(digest, size)?);
         }
         Ok(())

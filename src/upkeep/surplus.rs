@@ -35,23 +35,23 @@ impl Upkeep {
 
     /// Removes one copy if all nodes that should have the blob have it. Returns whether it was removed.
     async fn leave(&self, digest: Digest) -> (Digest, Result<bool, StorageError>) {
-        let (revision, members) = (self.blobs.consensus().layout_revision(), self.blobs.consensus().members());
+        let (revision, members) = (self.consensus.layout_revision(), self.consensus.members());
         let copies = self.blobs.copies_of(&digest);
         let placed = placement::placed(&digest, &members, copies);
         if placed.is_empty() || placed.contains(&self.blobs.node_id()) {
             return (digest, Ok(false));
         }
         // From here on, if this node promises the bytes to another one, it keeps them.
-        self.blobs.consensus().promises().leave(&digest);
+        self.consensus.promises().leave(&digest);
         let keepers: Vec<&Member> = members.iter().filter(|member| placed.contains(&member.id)).collect();
-        let asked = keepers.iter().map(|keeper| self.blobs.peers().keeps(keeper, &digest, revision));
+        let asked = keepers.iter().map(|keeper| self.blobs.peers().holds(keeper, &digest, revision));
         if !join_all(asked).await.into_iter().all(|kept| kept.unwrap_or(false)) {
-            self.blobs.consensus().promises().stay(&digest);
+            self.consensus.promises().stay(&digest);
             return (digest, Ok(false));
         }
         let upkeep = self.clone();
         let removed = blocking(move || {
-            let consensus = upkeep.blobs.consensus();
+            let consensus = &upkeep.consensus;
             // If the layout has changed, other nodes should have been asked.
             let is_same = || consensus.layout_revision() == revision;
             let removed =
