@@ -92,6 +92,30 @@ fn a_restored_registry_equals_its_source() -> Result<()> {
 }
 
 #[test]
+fn an_import_brings_back_a_lost_blob_and_only_counts_its_image() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let (client, node, folder) = (cluster.client(), cluster.node(0), tempfile::tempdir()?);
+        let archive = folder.path().to_str().context("a path")?;
+        let image = Image::random(&mut rand::rng(), &[MIB]);
+        let pushed = client.push("team/app", "damaged", &image, Way::Put).await?;
+        push_small(cluster, "team/app", "whole").await?;
+        export(cluster, &[archive]).await?;
+
+        std::fs::remove_file(node.blob_file(&sha256(&image.blobs[1])))?;
+        until_ok(SOON, "the node knows that a blob is missing", async || {
+            ensure!(client.verify(&pushed).await.is_err(), "the image is complete");
+            let blobs = cluster.status(node).await?.nodes.remove(0).blobs;
+            ensure!(blobs.as_ref().is_some_and(|blobs| blobs.missing == 1), "{blobs:?}");
+            Ok(())
+        })
+        .await?;
+        let (done, said) = import(cluster, &[archive, "--keep-tags"]).await?;
+        ensure!(done && said.contains("Imported 1 manifest; changed 0 tags."), "{said}");
+        Ok(client.verify(&pushed).await?)
+    })
+}
+
+#[test]
 fn a_later_export_only_writes_what_is_new_and_keeps_local_changes() -> Result<()> {
     on_two_clusters(async |source, target, archive| {
         let client = source.client();

@@ -54,8 +54,12 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 #[derive(Default)]
 struct Present {
     manifests: Mutex<HashSet<(RepositoryName, Digest)>>,
-    /// Manifests that are pushed again if the archive has them, because their blobs may be lost.
+    /// Manifests that it lists, but cannot read. They are pushed again if the source has them.
+    unreadable: HashSet<(RepositoryName, Digest)>,
+    /// Manifests that it has, but whose blobs may be lost. They are pushed again as well.
     suspect: HashSet<(RepositoryName, Digest)>,
+    /// The manifests that were missing or lacked a blob, and have been pushed.
+    imported: Mutex<HashSet<(RepositoryName, Digest)>>,
     tags: HashSet<(RepositoryName, Tag)>,
 }
 
@@ -175,13 +179,12 @@ impl Import {
 
         let media_types = images.iter().map(|(_, image)| (image.digest, image.media_type.clone())).collect();
         let source = ImportSource { provider, media_types: Mutex::new(media_types), missing: missing.clone() };
-        let before = registry.manifests.lock().len();
         let tags = tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None));
         let images = images.into_iter().map(|(to, image)| (to, Some(image))).chain(tags).collect();
         let images = self.copy_all(&source, &registry, images).await;
-        let pushed = registry.manifests.lock().len() - before;
+        let imported = counted(registry.imported.lock().len(), "manifest");
         let changed = self.change_tags(&source.provider, images).await?;
-        say(format_args!("Imported {}; changed {}.", counted(pushed, "manifest"), counted(changed.count, "tag")));
+        say(format_args!("Imported {imported}; changed {}.", counted(changed.count, "tag")));
         for document in documents {
             if let Provider::Archive(archive, _) = &source.provider {
                 self.apply(archive, &document.digest).await?;
@@ -202,7 +205,7 @@ impl Import {
                 }
                 match content {
                     Some(_) => registry.manifests.get_mut().insert((repository, digest)),
-                    None => registry.suspect.insert((repository, digest)),
+                    None => registry.unreadable.insert((repository, digest)),
                 };
             }
             Ok(())
@@ -212,7 +215,7 @@ impl Import {
         let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
         let may_be_lost = |blobs: Blobs| blobs.missing > 0 || blobs.nowhere > 0 || !blobs.compared;
         if status.is_ok_and(|(status, _)| status.nodes.iter().any(|node| node.blobs.is_some_and(may_be_lost))) {
-            registry.suspect.extend(std::mem::take(registry.manifests.get_mut()));
+            registry.suspect = std::mem::take(registry.manifests.get_mut());
         }
         Ok((registry, indexes))
     }
@@ -363,11 +366,12 @@ impl Import {
         digest: Digest,
     ) -> LocalBoxFuture<'a, anyhow::Result<()>> {
         async move {
-            if registry.manifests.lock().contains(&(repository.clone(), digest)) {
+            let key = (repository.clone(), digest);
+            if registry.manifests.lock().contains(&key) {
                 return Ok(());
             }
             if !source.provider.may_have(&digest) {
-                if registry.suspect.contains(&(repository.clone(), digest)) {
+                if registry.suspect.contains(&key) || registry.unreadable.contains(&key) {
                     return Ok(());
                 }
                 bail!("neither {} nor the registry has the manifest {digest} of {repository}: import an earlier export first", source.provider);
@@ -382,8 +386,9 @@ impl Import {
                     self.push(source, registry, repository.clone(), child).await?;
                 }
             }
+            let mut was_needed = !registry.suspect.contains(&key);
             for blob in [document.blobs, document.either, document.mentions].concat() {
-                self.push_blob(source, &repository, &blob).await?;
+                was_needed |= self.push_blob(source, &repository, &blob).await?;
             }
             let path = format!("/v2/{repository}/manifests/{digest}");
             api::patiently(async || {
@@ -394,7 +399,8 @@ impl Import {
             })
             .await
             .with_context(|| format!("cannot push {repository}@{digest}"))?;
-            registry.manifests.lock().insert((repository, digest));
+            registry.imported.lock().extend(was_needed.then(|| key.clone()));
+            registry.manifests.lock().insert(key);
             Ok(())
         }
         .boxed_local()
@@ -416,23 +422,23 @@ impl Import {
     }
 
     /// Uploads a blob, unless the registry has it. Does nothing if the source does not have it either: the registry decides
-    /// whether it accepts the manifest without it.
+    /// whether it accepts the manifest without it. Returns whether it was uploaded.
     async fn push_blob(
         &self,
         source: &ImportSource,
         repository: &RepositoryName,
         digest: &Digest,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let start = format!("/v2/{repository}/blobs/uploads/?mount={digest}");
         api::patiently(async || {
             let started = self.request(Method::POST, &start, |request| request).await?;
             if started.status() == StatusCode::CREATED {
-                return Ok(());
+                return Ok(false);
             }
             let location = location(&started).map_err(Failure::Final)?;
             let Some(bytes) = source.provider.blob(repository, digest).await? else {
                 let cancelled = self.node.open(Method::DELETE, &location, |request| request).await;
-                return cancelled.map(drop).map_err(Failure::Temporary);
+                return cancelled.map(|_| false).map_err(Failure::Temporary);
             };
             let interrupted = Arc::new(Mutex::new(None));
             let noted = interrupted.clone();
@@ -442,7 +448,7 @@ impl Import {
             let put = self.request(Method::PUT, &upload, |request| {
                 request.header(CONTENT_TYPE, "application/octet-stream").body(Body::wrap_stream(bytes))
             });
-            let put = put.await.map(drop);
+            let put = put.await.map(|_| true);
             // Then the error of the upload would blame the wrong side.
             match interrupted.lock().take() {
                 Some(reason) => Err(Failure::Temporary(anyhow!("{} interrupted {digest}: {reason}", source.provider))),
