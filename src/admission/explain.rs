@@ -114,9 +114,7 @@ pub(crate) async fn explained(
     image: String,
 ) -> Result<Explanation, HttpError> {
     let asked = image.clone();
-    let mut lookups = Lookups::within(admission, 3 * PATIENCE);
-    lookups.fetch_images(admission, |_| vec![asked], 2 * PATIENCE).await;
-    let is_stale = admission.catch_up(PATIENCE).await;
+    let (lookups, is_stale) = Lookups::for_images(admission, |_| vec![asked], PATIENCE).await;
     let admission = admission.clone();
     let explain =
         move || admission.on_grounds(is_stale, &lookups, |grounds, state| explain(grounds, state, &namespace, &image));

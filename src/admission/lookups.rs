@@ -67,16 +67,31 @@ impl Lookups {
         Self { may_fetch: false, ..self }
     }
 
-    /// Fetches the manifests of the images that `images` returns, if they belong to an upstream. What takes longer than
-    /// `limit` is fetched in the background.
-    pub(super) async fn fetch_images(
+    /// Brings this node up to date for a decision on the images that `images` returns, in at most three times `patience`.
+    /// Also returns whether its data may be stale.
+    pub(super) async fn for_images(
+        admission: &Arc<Admission>,
+        images: impl FnOnce(&ImageRules) -> Vec<String> + Send + 'static,
+        patience: Duration,
+    ) -> (Self, bool) {
+        let (mut lookups, until) = (Self::within(admission, 3 * patience), Instant::now() + 2 * patience);
+        // First, because the state says what to look up. Without a recent block, its tag would never be recognised.
+        let is_stale = admission.catch_up(patience).await;
+        let has_asked = lookups.fetch_images(admission, images, until).await;
+        // Another node may have stored what was fetched.
+        (lookups, is_stale || (has_asked && admission.catch_up(patience).await))
+    }
+
+    /// Fetches the manifests of the images that belong to an upstream, and returns whether there are any. What has not
+    /// arrived by `until` is fetched in the background.
+    async fn fetch_images(
         &mut self,
         admission: &Arc<Admission>,
         images: impl FnOnce(&ImageRules) -> Vec<String> + Send + 'static,
-        limit: Duration,
-    ) {
+        until: Instant,
+    ) -> bool {
         if !admission.fetcher.has_upstreams() {
-            return;
+            return false;
         }
         let known = admission.clone();
         let found = web::block(move || {
@@ -94,7 +109,8 @@ impl Lookups {
             };
             images(&documents.rules).iter().filter_map(wanted).collect()
         });
-        let (found, until) = (found.await.unwrap_or_default(), Instant::now() + limit);
+        let found = found.await.unwrap_or_default();
+        let has_asked = !found.is_empty();
         let fetched = found
             .iter()
             .map(|(repository, reference)| timeout_at(until, admission.fetcher.look_up(repository, reference)));
@@ -108,6 +124,7 @@ impl Lookups {
                 Err(_) => drop(self.failures.insert(repository, LATE.to_owned())),
             }
         }
+        has_asked
     }
 
     /// The manifest of a tag that is not here because it is blocked. A machine would get it from the upstream instead.

@@ -123,9 +123,7 @@ async fn decide(
         let images = Review::parse(&review, rules).map(|review| review.images).unwrap_or_default();
         images.into_iter().map(|image| image.text).collect()
     };
-    let mut lookups = Lookups::within(admission, 3 * patience);
-    lookups.fetch_images(admission, images, 2 * patience).await;
-    let is_stale = admission.catch_up(patience).await;
+    let (lookups, is_stale) = Lookups::for_images(admission, images, patience).await;
     let admission = admission.clone();
     let review = body.clone();
     let decided = web::block(move || {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::thread;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::{Image, sha256};
@@ -11,6 +11,7 @@ use chaos_tests::signing::Key;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
+use futures::future::try_join_all;
 
 use crate::fixture::{
     RUNTIME, SOON, add, command, each, flotilla, is_error, on_cluster_with, push_index, push_small, succeeds,
@@ -143,7 +144,7 @@ fn no_node_serves_or_admits_a_blocked_image_in_any_form_although_the_leader_is_k
             leader.restart()
         };
         tokio::try_join!(trying, blocking)?;
-        cluster.wait_ready(SOON).await?;
+        cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;
         let stored = client.get("/api/v1/images").await?.expect(&[200])?.json()["manifests"].to_string();
         ensure!(stored.contains(&earlier) && !stored.contains(&now.digest), "it was fetched again: {stored}");
 
@@ -151,6 +152,33 @@ fn no_node_serves_or_admits_a_blocked_image_in_any_form_although_the_leader_is_k
         for number in 0..3 * attempts.len() {
             let answer = attempt(number).await;
             ensure!(answer.as_ref().is_some_and(|(got, _)| *got), "{answer:?} after the block was lifted");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_node_that_missed_a_block_does_not_admit_the_image_while_it_catches_up() -> Result<()> {
+    on_registries_with(Options { webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
+        let (client, api_server) = (cluster.client(), cluster.api_server()?);
+        client.apply(&settings(&proxy.url, NAMES)).await?;
+        let image = Image::random(&mut rand::rng(), &[100]);
+        for tag in ["v1", "latest"] {
+            origin.client().push("tool", tag, &image, Way::Put).await?;
+        }
+        client.manifest("hub/tool", "v1").await?.expect(&[200])?;
+        let node = cluster.node(2);
+        node.stop().await?;
+        let (_, said) = command(cluster, &["block", "hub.example/tool:v1", "--reason", "CVE-1", "--yes"]).await?;
+        is_blocked(&client.only(0), "/v2/hub/tool/manifests/v1").await.context(said)?;
+
+        // Nobody has pulled this tag, so only the upstream knows that it names the blocked image.
+        let review = pod("any", &["hub.example/tool:latest"]);
+        let first_verdict =
+            || until_ok(SOON, "the node decides", async || api_server.call_at(2, Hook::Validate, &review).await);
+        node.restart()?;
+        for verdict in try_join_all((0..8).map(|_| first_verdict())).await? {
+            ensure!(!verdict.allowed, "{verdict:?}");
         }
         Ok(())
     })
