@@ -29,6 +29,10 @@ const PING_EACH: Duration = Duration::from_millis(250);
 /// enough time to refuse a write within 2 s, and for a busy node to answer.
 const SILENCE_MAX: Duration = Duration::from_millis(1250);
 
+/// While this process stands still, it cannot hear the others, so that time does not count as their silence. A longer
+/// pause than this does: what they last said is out of date by then.
+const OWN_PAUSE_MAX: Duration = Duration::from_secs(5);
+
 /// How long one ping may take.
 const PING_LIMIT: Duration = Duration::from_millis(1000);
 
@@ -49,6 +53,8 @@ struct LivenessState {
     confirmed: Confirmed,
     started: Instant,
     seen: Mutex<BTreeMap<NodeId, Contact>>,
+    /// When the next pings are due. Only locked while `seen` is.
+    pings_due: Mutex<Instant>,
     quorum: watch::Sender<bool>,
     /// When a majority last answered.
     quorum_at: Mutex<Instant>,
@@ -58,6 +64,7 @@ struct LivenessState {
 
 #[derive(Clone, Default)]
 struct Contact {
+    /// When it last answered, plus the time for which this process has stood still since.
     at: Option<Instant>,
     /// Its last answer, and when that arrived.
     pong: Option<(Pong, Instant)>,
@@ -89,6 +96,7 @@ impl Liveness {
                 confirmed,
                 started: Instant::now(),
                 seen: Mutex::default(),
+                pings_due: Mutex::new(Instant::now()),
                 quorum: watch::channel(false).0,
                 quorum_at: Mutex::new(Instant::now()),
                 dismissed: watch::Sender::new(None),
@@ -132,10 +140,28 @@ impl Liveness {
     /// Whether the node has answered within this time, has not refused a connection since, and still has its log. Always
     /// true for this node.
     pub(crate) fn answered_within(&self, id: NodeId, limit: Duration) -> bool {
-        let is_recent = |at: Instant| at.elapsed() < limit;
         id == self.shared.own_id
-            || (self.shared.seen.lock().get(&id).and_then(|seen| seen.at).is_some_and(is_recent)
-                && !self.shared.confirmed.is_lost(id))
+            || (self.silence_of(id).is_some_and(|silence| silence < limit) && !self.shared.confirmed.is_lost(id))
+    }
+
+    fn silence_of(&self, id: NodeId) -> Option<Duration> {
+        let seen = self.shared.seen.lock();
+        Some(seen.get(&id)?.at?.elapsed().saturating_sub(self.own_pause()))
+    }
+
+    /// How long this process has stood still: by so much the pings are overdue.
+    fn own_pause(&self) -> Duration {
+        self.shared.pings_due.lock().elapsed().min(OWN_PAUSE_MAX)
+    }
+
+    /// Records that pings are sent now.
+    fn pinging(&self) {
+        let mut seen = self.shared.seen.lock();
+        let (pause, now) = (self.own_pause(), Instant::now());
+        for at in seen.values_mut().filter_map(|seen| seen.at.as_mut()) {
+            *at = now.min(*at + pause);
+        }
+        *self.shared.pings_due.lock() = now + PING_EACH;
     }
 
     /// The node's last answer, if it is reachable.
@@ -243,6 +269,7 @@ impl Liveness {
         while progress.has_changed().is_ok() {
             ticks.tick().await;
             task.succeeded();
+            self.pinging();
             let members = progress.borrow().members.clone();
             for member in members.iter() {
                 if in_flight.lock().insert(member.id, ()).is_some() {
@@ -307,6 +334,28 @@ mod tests {
         assert_eq!(says(3, now_ms()), (true, Some(0)));
         assert_eq!(says(3, now_ms() + 80_000), (false, Some(60)), "two against one: the one in the middle");
         assert_eq!(says(2, now_ms() + 2_000), (true, Some(0)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_pause_of_this_node_is_not_the_silence_of_another() {
+        let liveness = Liveness::new(1, Confirmed::default());
+        let answers = || liveness.heard(2, Ok(Pong::default()), 1);
+        answers();
+        tokio::time::advance(Duration::from_secs(3)).await;
+        assert!(liveness.reachable(2), "before the next pings");
+        liveness.pinging();
+        assert!(liveness.reachable(2), "before their answers");
+        for _ in 0..SILENCE_MAX.div_duration_f32(PING_EACH) as u32 {
+            tokio::time::advance(PING_EACH).await;
+            liveness.pinging();
+        }
+        assert!(!liveness.reachable(2), "it was asked, and did not answer");
+
+        answers();
+        tokio::time::advance(OWN_PAUSE_MAX + SILENCE_MAX).await;
+        assert!(!liveness.reachable(2), "after a long pause");
+        liveness.pinging();
+        assert!(!liveness.reachable(2), "until it answers");
     }
 
     #[test]
