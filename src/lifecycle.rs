@@ -31,6 +31,9 @@ use crate::{health, incompatible, node_id, secret};
 /// How long a node that finds no majority after its start waits before it serves its own state.
 const SERVE_ALONE_AFTER: Duration = Duration::from_secs(30);
 
+/// How often a node that starts without a quorum asks its peers which cluster they belong to.
+const RECOGNISED_EVERY: Duration = Duration::from_secs(2);
+
 /// How long Kubernetes may take to mount a Secret that exists. It only mounts a new one when it starts a container.
 const MOUNTED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -273,11 +276,16 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.running.start(&node.tasks);
     node.fetcher.start(&node.tasks);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
-    let began = Instant::now();
+    let (began, mut recognised) = (Instant::now(), Instant::now());
     loop {
         if consensus.read_barrier().await.is_ok() {
             readiness.caught_up();
             break;
+        }
+        // Peers that did not answer at first may turn out to belong to another cluster.
+        if recognised.elapsed() > RECOGNISED_EVERY {
+            consensus.recognised().await;
+            recognised = Instant::now();
         }
         // While there is a majority, the other nodes serve newer state, however long this one takes to catch up. Nodes
         // that use another peer protocol do so, too.

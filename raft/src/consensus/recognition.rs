@@ -18,6 +18,9 @@ use crate::network::{Call, Identity, Pong, RaftClient};
 /// How long another node may take to answer. If all nodes start together, none answers, and each waits this long.
 const LIMIT: Duration = Duration::from_millis(500);
 
+/// How often a node that has to stop asks the others, to give the right reason even if they are slow.
+const ATTEMPTS: usize = 5;
+
 /// The interval at which peers are asked again while there is doubt.
 const ASKED_EVERY: Duration = Duration::from_secs(1);
 
@@ -74,9 +77,29 @@ pub(crate) async fn check(
     cluster: Option<Uuid>,
     own: Option<&NodeRecord>,
 ) -> Result<(), String> {
-    let (id, configured) = (options.node_id, &options.record.peer_address);
+    let configured = &options.record.peer_address;
     // The address at which the others look for this node. If the whole machine was copied, the copy has the same one.
     let known = own.map_or(configured, |own| &own.peer_address);
+    if known == configured {
+        return check_with_others(options, client, cluster, known).await;
+    }
+    for _ in 0..ATTEMPTS {
+        check_with_others(options, client, cluster, known).await?;
+    }
+    Err(format!(
+        "the other nodes know this node as {known}, but its `peer_advertise` is {configured}: change it back, or give \
+         this node an empty data directory to join as a new node"
+    ))
+}
+
+/// Checks that this node does not already run at the address `known`, and that its peers are not all strangers.
+async fn check_with_others(
+    options: &Options,
+    client: &RaftClient,
+    cluster: Option<Uuid>,
+    known: &str,
+) -> Result<(), String> {
+    let id = options.node_id;
     let peers = async {
         match cluster {
             Some(cluster) => ask_peers(options, client, cluster).await,
@@ -91,12 +114,6 @@ pub(crate) async fn check(
         return Err(format!(
             "this data directory belongs to cluster {cluster}, but all peers belong to other clusters, such as \
              {other}: give this node the data directory of its cluster, or an empty one to join as a new node"
-        ));
-    }
-    if known != configured {
-        return Err(format!(
-            "the other nodes know this node as {known}, but its `peer_advertise` is {configured}: change it back, or \
-             give this node an empty data directory to join as a new node"
         ));
     }
     Ok(())
