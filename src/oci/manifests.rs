@@ -1,5 +1,7 @@
 //! Manifests: push, pull and delete, by tag and by digest.
 
+use std::time::Duration;
+
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -226,6 +228,9 @@ pub(crate) async fn restore(oci: &Oci, repository: &RepositoryName, digest: &Dig
 /// The level of the state from which on it is recorded that manifests came from another registry.
 pub(crate) const FETCHED_LEVEL: u32 = 4;
 
+/// How long to wait until this node has applied a manifest that it stored.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+
 /// Where a manifest comes from that no client pushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
@@ -254,6 +259,8 @@ pub(crate) async fn store(
     let is_fetched = origin == Origin::Upstream && oci.consensus.level() >= FETCHED_LEVEL;
     let command = if is_fetched { Command::FetchManifest } else { Command::PutManifest };
     let stored = propose(oci, put, &bytes, command).await?;
+    // Otherwise, the next client would make this node fetch it again.
+    oci.consensus.wait_applied(stored.revision, APPLIED_WITHIN).await;
     stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))
 }
 

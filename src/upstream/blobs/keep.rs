@@ -29,11 +29,12 @@ impl BlobDownload {
         if !fetcher.0.blobs.is_available(digest).await? {
             return Ok(false);
         }
-        if !self.is_at_upstream().await || !self.can_keep(size).await? {
+        // The manifest that needs the blob may have been stored through another node a moment ago.
+        if consensus.read_barrier().await.is_err() || !self.is_at_upstream().await || !self.can_keep(size).await? {
             return Ok(false);
         }
         let command = Command::MountBlob { repository: cached.repository.clone(), from: None, digest: *digest };
-        Ok(consensus.propose(Uuid::new_v4(), command).await.is_ok_and(|answer| answer.result.is_ok()))
+        Ok(self.record(command).await.is_ok_and(|answer| answer.result.is_ok()))
     }
 
     /// Whether to store a blob: some image must need it, and there must be room.
@@ -142,12 +143,16 @@ impl BlobDownload {
     }
 
     async fn link(&self, size: u64, body: Body) -> Result<Answer, HttpError> {
-        let Self { fetcher, cached, .. } = self;
-        let digest = self.digest;
-        let command = Command::LinkBlob { repository: cached.repository.clone(), digest, size, body };
-        let answer = fetcher.0.consensus.propose(Uuid::new_v4(), command).await?;
-        // Otherwise, the next client would make this node fetch it again.
-        fetcher.0.consensus.wait_applied(answer.revision, STORED_WITHIN).await;
+        let (repository, digest) = (self.cached.repository.clone(), self.digest);
+        self.record(Command::LinkBlob { repository, digest, size, body }).await
+    }
+
+    /// Proposes a command, and waits until this node has applied it. Otherwise, the next client would make it fetch the
+    /// blob again.
+    async fn record(&self, command: Command) -> Result<Answer, HttpError> {
+        let consensus = &self.fetcher.0.consensus;
+        let answer = consensus.propose(Uuid::new_v4(), command).await?;
+        consensus.wait_applied(answer.revision, STORED_WITHIN).await;
         Ok(answer)
     }
 }
