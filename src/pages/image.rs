@@ -302,11 +302,11 @@ pub(super) async fn show(
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
     let freshness = node.catch_up().await?;
+    let live = Live::images(node, repository.as_str());
     let Some(image) = Image::read(node, &repository, reference).await? else {
         let Some(content) = deleted(node, request, &client, &repository, reference).await? else {
             return Err(freshness.missing(unknown(reference)));
         };
-        let live = Live::Repository(&repository);
         return Ok(Page { title: reference, client: &client, freshness, live }.show(&content));
     };
     // docker builds an index even for a single platform, to add an attestation.
@@ -378,7 +378,7 @@ pub(super) async fn show(
         (json_text("Manifest", &image.manifest))
     };
     let title = format!("{repository}{separator}{reference}");
-    Ok(Page { title: &title, client: &client, freshness, live: Live::Repository(&repository) }.show(&content))
+    Ok(Page { title: &title, client: &client, freshness, live }.show(&content))
 }
 
 /// What is known about a deleted tag; `None` if there was none.

@@ -1,6 +1,6 @@
 // Shows changes without a reload. Everything works without this script.
 const main = () => document.querySelector("main");
-const { watch, refresh } = document.body.dataset;
+const { watch, since, refresh } = document.body.dataset;
 let timer, changes, hasMissed, updated = new Date();
 
 async function update() {
@@ -45,7 +45,8 @@ function follow() {
     changes = undefined;
     hasMissed = true;
   } else if (!changes) {
-    changes = new EventSource("/api/v1/watch?repository=" + encodeURIComponent(watch));
+    // An image may have changed since the page was rendered.
+    changes = new EventSource(`/api/v1/watch?repository=${encodeURIComponent(watch)}${hasMissed ? "" : "&since=" + since}`);
     for (const name of ["tag.put", "tag.delete", "manifest.put", "manifest.delete"]) changes.addEventListener(name, () => soon());
     changes.onopen = () => { if (hasMissed) soon(); };
     changes.onerror = () => {

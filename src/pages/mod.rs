@@ -21,7 +21,6 @@ use actix_web::http::header::{
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::{Compress, Next};
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse, web};
-use flotilla_raft::RepositoryName;
 use flotilla_storage::{Algorithm, Digest};
 use maud::{DOCTYPE, Markup, html};
 use serde_json::Value;
@@ -131,12 +130,20 @@ async fn file(request: HttpRequest) -> Result<HttpResponse, HttpError> {
 #[derive(Clone, Copy)]
 enum Live<'a> {
     No,
-    /// When an image changes.
-    Images,
-    /// When an image of this repository changes.
-    Repository(&'a RepositoryName),
+    /// When an image of the matching repositories changes after a revision.
+    Images {
+        pattern: &'a str,
+        since: u64,
+    },
     /// Every few seconds.
     Always,
+}
+
+impl<'a> Live<'a> {
+    /// When an image of the matching repositories changes from now on. Call this before the images are read.
+    fn images(node: &Node, pattern: &'a str) -> Self {
+        Self::Images { pattern, since: node.consensus.applied_index() }
+    }
 }
 
 /// A page without its content.
@@ -187,16 +194,14 @@ fn navigation(client: &Client, title: &str) -> Markup {
 fn layout(title: &str, live: Live<'_>, client: Option<&Client>, content: &Markup) -> Markup {
     // Anonymous clients may not watch.
     let may_watch = client.is_some_and(|client| !client.is_anonymous() || client.may(Permission::Admin, None));
-    let watch = match live {
-        _ if !may_watch => None,
-        Live::Images => Some("**"),
-        Live::Repository(name) => Some(name.as_str()),
-        Live::No | Live::Always => None,
+    let (watch, since) = match live {
+        Live::Images { pattern, since } if may_watch => (Some(pattern), Some(since)),
+        _ => (None, None),
     };
     let [often, rarely] = REFRESH_SECONDS;
     let refresh = match live {
         Live::Always => Some(often),
-        Live::Images | Live::Repository(_) => Some(rarely),
+        Live::Images { .. } => Some(rarely),
         Live::No => None,
     };
     html! {
@@ -210,7 +215,7 @@ fn layout(title: &str, live: Live<'_>, client: Option<&Client>, content: &Markup
                 link rel="stylesheet" href=(STYLE.path);
                 script src=(SCRIPT.path) defer {}
             }
-            body data-watch=[watch] data-refresh=[refresh] {
+            body data-watch=[watch] data-since=[since] data-refresh=[refresh] {
                 header { div { a.brand href="/" { "Flotilla" } @if let Some(client) = client { (navigation(client, title)) } } }
                 main { (content) }
             }

@@ -52,6 +52,7 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
     let sorted = COLUMNS.iter().find(|(column, ..)| *column == sort).map_or("name", |(_, name, _)| name);
     let skipped = skipped(&request);
     let (freshness, host) = (node.catch_up().await?, host(&node, &request).await);
+    let live = Live::images(&node, "**");
     let (consensus, reader, wanted) = (node.consensus.clone(), client.clone(), search.clone());
     let (mut found, total) = blocking_http(move || {
         let is_wanted = |name: &RepositoryName| is_found(name, &wanted) && reader.may(Permission::Pull, Some(name));
@@ -106,7 +107,7 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
         }
         (pager(&format!("/?sort={sorted}&search={searched}&skip="), skipped, ROWS, has_next))
     };
-    Ok(Page { title: "Repositories", client: &client, freshness, live: Live::Images }.show(&content))
+    Ok(Page { title: "Repositories", client: &client, freshness, live }.show(&content))
 }
 
 fn growth(bytes: i64) -> Markup {
@@ -205,6 +206,7 @@ pub(super) async fn show(
     let search = query(request, "search").unwrap_or_default().trim().to_owned();
     let skipped = skipped(request);
     let freshness = node.catch_up().await?;
+    let live = Live::images(node, repository.as_str());
     let (registry, name, wanted) = (node.consensus.registry().clone(), repository.clone(), search.clone());
     let read = blocking_http(move || {
         Ok::<_, StorageError>((registry.repository_exists(&name)?, rows(&registry, &name, &wanted, skipped)?))
@@ -254,7 +256,6 @@ pub(super) async fn show(
         p { a href={ "/ui/repositories/" (repository) "?deleted" } { "Deleted tags" } }
         (rules)
     };
-    let live = Live::Repository(&repository);
     Ok(Page { title: repository.as_str(), client: &client, freshness, live }.show(&content))
 }
 
@@ -266,6 +267,7 @@ pub(super) async fn deleted(
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
     let freshness = node.catch_up().await?;
+    let live = Live::images(node, repository.as_str());
     let first = query(request, "deleted").and_then(|tag| tag.parse::<Tag>().ok());
     let (registry, name) = (node.consensus.registry().clone(), repository.clone());
     let read = blocking_http(move || {
@@ -290,7 +292,7 @@ pub(super) async fn deleted(
         }
         @if let Some(next) = next { p { a href={ "/ui/repositories/" (repository) "?deleted=" (next) } { "Next page" } } }
     };
-    Ok(Page { title: "Deleted tags", client: &client, freshness, live: Live::Repository(&repository) }.show(&content))
+    Ok(Page { title: "Deleted tags", client: &client, freshness, live }.show(&content))
 }
 
 /// A page of deleted tags.

@@ -184,6 +184,8 @@ async fn click_through(cluster: &Cluster, browser: &Browser, window: &WebDriver)
     browser.log_in(window, cluster.node(0)).await?;
     let find = async |by: By| window.query(by).first().await;
     find(By::Name("search")).await?.send_keys("cart\n").await?;
+    // The page before has this link, too.
+    find(By::XPath("//p[@class='count'][contains(., '1 repository')]")).await?;
     find(By::LinkText("shop/cart")).await?.click().await?;
     find(By::LinkText("1.5.0")).await?.click().await?;
     let text = async || anyhow::Ok(find(By::Tag("main")).await?.text().await?);
