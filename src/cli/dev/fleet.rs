@@ -78,8 +78,11 @@ impl Fleet {
         self.write_description()?;
         let deadline = Instant::now() + within;
         while Instant::now() < deadline {
-            if self.is_ready(node).await? {
-                self.learn_ids().await;
+            // Only the node itself knows for certain which of two members with its name it is.
+            if self.is_ready(node).await?
+                && let Some(status) = self.status_at(node).await
+            {
+                self.ids.lock().insert(node.name.clone(), status.responded);
                 self.write_description()?;
                 return Ok(format!("{} is ready (pid {pid})", node.name));
             }
@@ -145,13 +148,17 @@ impl Fleet {
     /// The state of the cluster, from the first node that responds.
     pub(super) async fn status(&self) -> Option<ClusterStatus> {
         for node in self.nodes.iter().filter(|node| node.pid().is_some()) {
-            let asked = cli::api::Node::with_secret(&node.url, self.home.secret_file())?;
-            let answer = tokio::time::timeout(ANSWER_WITHIN, asked.get("/api/v1/cluster")).await;
-            if let Ok(Ok((status, _))) = answer {
+            if let Some(status) = self.status_at(node).await {
                 return Some(status);
             }
         }
         None
+    }
+
+    async fn status_at(&self, node: &LocalNode) -> Option<ClusterStatus> {
+        let asked = cli::api::Node::with_secret(&node.url, self.home.secret_file())?;
+        let (status, _) = tokio::time::timeout(ANSWER_WITHIN, asked.get("/api/v1/cluster")).await.ok()?.ok()?;
+        Some(status)
     }
 
     /// Updates the node ids. Returns false unless every node has one and the cluster has a leader.
