@@ -241,8 +241,12 @@ impl Session {
         self.content.try_lock().is_err()
     }
 
+    pub(super) fn touched(&self) -> Instant {
+        *self.touched.lock()
+    }
+
     pub(super) fn idle(&self) -> Duration {
-        self.touched.lock().elapsed()
+        self.touched().elapsed()
     }
 
     fn touch(&self) {

@@ -38,7 +38,7 @@ impl Default for Sessions {
 /// and would block pushes until they expire.
 fn make_room(table: &mut HashMap<Uuid, Arc<Session>>) -> bool {
     let empty = table.values().filter(|session| session.offset() == 0 && !session.is_busy());
-    let oldest = empty.max_by_key(|session| session.idle()).cloned();
+    let oldest = empty.min_by_key(|session| session.touched()).cloned();
     oldest.is_some_and(|oldest| oldest.end_if_empty() && table.remove(&oldest.id()).is_some())
 }
 
