@@ -246,6 +246,10 @@ impl Upkeep {
         if is_asked || is_over {
             self.scrub().begin(self.consensus.now_ms());
         }
+        if is_asked {
+            // So that it includes what was pushed just before. Without a quorum, the known files are still verified.
+            let _ = self.consensus.read_barrier().await;
+        }
         if let Err(error) = self.pass_at(is_asked, task).await {
             task.report(Err(error));
             // Pause, so that a failing disk is not read again and again.

@@ -36,17 +36,22 @@ fn flip_a_bit(node: &Node, digest: &str, offset: u64) -> Result<()> {
     Ok(file.write_all_at(&[byte[0] ^ 1], offset)?)
 }
 
-/// Pushed, and a copy on every node.
+/// Pushes a new blob, and waits until every node counts its copy. The file exists earlier, but is not used yet.
 async fn everywhere(cluster: &Cluster, blob: &Bytes) -> Result<String> {
+    let mut before = 0.0;
+    for name in ["flotilla_blobs_held", "flotilla_blobs_missing"] {
+        before += cluster.metric(cluster.node(0), name).await?;
+    }
     each(cluster)[0].push_blob("rot/app", blob, Way::Put).await?;
-    let digest = sha256(blob);
-    until_ok(SOON, "every node has its copy", async || {
-        let lacks = cluster.nodes().iter().find(|node| !node.blob_file(&digest).exists());
-        ensure!(lacks.is_none(), "{lacks:?}");
-        Ok(())
-    })
-    .await?;
-    Ok(digest)
+    for node in cluster.nodes() {
+        until_ok(SOON, "every node has its copy", async || {
+            let held = cluster.metric(node, "flotilla_blobs_held").await?;
+            ensure!(held > before && node.blob_file(&sha256(blob)).exists(), "{} has {held} blobs", node.name);
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(sha256(blob))
 }
 
 async fn is_mended(node: &Node, digest: &str) -> Result<()> {
