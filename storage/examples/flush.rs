@@ -26,7 +26,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let (sender, receiver) = mpsc::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         log.append(vec![(index, Bytes::from(vec![index as u8; length]))], done);
-        receiver.recv()??;
+        // If a sync failed in the background, the append only says that the log is closed.
+        receiver.recv()?.map_err(|error| log.busy_for().err().unwrap_or(error))?;
         writeln!(output, "durable {index}")?;
         output.flush()?;
     }

@@ -135,6 +135,8 @@ impl Shared {
 
     /// Closes the store permanently, and reports the error to all waiting callers.
     pub(super) fn fail(&self, error: StorageError) {
+        // First, so that a caller who finds the store closed can learn why.
+        self.database.close(error.clone());
         let abandoned: Vec<Queued> = {
             let mut state = self.state.lock();
             if !state.closed {
@@ -145,7 +147,6 @@ impl Shared {
             state.queued_bytes = 0;
             state.queue.drain(..).collect()
         };
-        self.database.close(error.clone());
         self.work_queued.notify_all();
         self.room.notify_all();
         self.closing.notify_all();
