@@ -363,7 +363,8 @@ async fn flip_bits(cluster: &Cluster, node: &Node, pushed: &[Operation], random:
     for push in pushed.choose_multiple(random, 5) {
         let digest = push.digest.as_deref().context("a digest")?;
         let manifest = cluster.client().manifest(&push.repository, digest).await?.expect(&[200])?.json();
-        let layer = manifest["layers"][0]["digest"].as_str().context("a layer")?.trim_start_matches("sha256:");
+        // The first layer is in the log, and has no file.
+        let layer = manifest["layers"][1]["digest"].as_str().context("a layer")?.trim_start_matches("sha256:");
         let path = node.data_dir.join("blobs/sha256").join(&layer[..2]).join(layer);
         // The node may still be fetching it.
         let Ok(file) = OpenOptions::new().read(true).write(true).open(&path) else { continue };
@@ -373,6 +374,7 @@ async fn flip_bits(cluster: &Cluster, node: &Node, pushed: &[Operation], random:
         file.write_all_at(&[byte[0] ^ 1], at)?;
         damaged.push(path);
     }
+    println!("damaged {} files of {}", damaged.len(), node.name);
     let (done, said) = flotilla(&["scrub", "run", "--url", &node.url]).await?;
     ensure!(done, "{said}");
     until_ok(HEALED_WITHIN, "the damaged files are replaced", async || {

@@ -70,9 +70,10 @@ async fn pushes_beside_kills(cluster: &Cluster) -> anyhow::Result<()> {
         let balancer = Balancer::start_slow(&others, SLOW_BYTES_PER_SECOND).await?;
         let (pushing, host) = (stores.clone(), host_of(&balancer.url));
         stores.store_login(&format!("alice:{password}"), [&host])?;
+        let before = open_uploads(cluster).await?;
         let push = tokio::task::spawn_blocking(move || pushing.push("killed", client, &host));
         // As soon as bytes are on their way to some node.
-        upload_opens(cluster, || push.is_finished()).await?;
+        upload_opens(cluster, before, || push.is_finished()).await?;
         leader.kill();
         push.await?.with_context(|| format!("{client}, {} killed", leader.name))?;
         leader.restart()?;
@@ -97,8 +98,9 @@ async fn interrupted_pushes(cluster: &Cluster) -> anyhow::Result<()> {
     let slow = Balancer::start_slow(&cluster.urls(), SLOW_BYTES_PER_SECOND).await?;
     let balancer = Balancer::start(&cluster.urls()).await?;
     for client in ["skopeo", "podman", "buildah", "crane"] {
+        let before = open_uploads(cluster).await?;
         let mut first = stores.begin(client, &push_arguments("interrupted", client, &host_of(&slow.url)))?;
-        upload_opens(cluster, || false).await?;
+        upload_opens(cluster, before, || false).await?;
         process::send(&mut first, Signal::Kill)?;
         ensure!(!first.wait()?.success(), "{client} was killed");
         let tag = cluster.client().get(&format!("/v2/interrupted/{client}/manifests/v1")).await?;
@@ -172,17 +174,22 @@ async fn prepared(cluster: &Cluster) -> anyhow::Result<Option<Arc<Stores>>> {
     prepared.await?
 }
 
-/// Waits until some node has an upload open, or the push is over.
-async fn upload_opens(cluster: &Cluster, is_over: impl Fn() -> bool) -> anyhow::Result<()> {
+/// Waits until more uploads are open than `before`, or the push is over.
+async fn upload_opens(cluster: &Cluster, before: f64, is_over: impl Fn() -> bool) -> anyhow::Result<()> {
     wait::until_ok(Duration::from_secs(60), "an upload is open", async || {
-        let mut open = 0.0;
-        for node in cluster.nodes() {
-            open += cluster.metric(node, "flotilla_upload_sessions").await?;
-        }
-        ensure!(open > 0.0 || is_over(), "no upload is open");
+        ensure!(open_uploads(cluster).await? > before || is_over(), "no new upload is open");
         Ok(())
     })
     .await
+}
+
+/// The number of upload sessions, including those that earlier clients abandoned.
+async fn open_uploads(cluster: &Cluster) -> anyhow::Result<f64> {
+    let mut open = 0.0;
+    for node in cluster.nodes() {
+        open += cluster.metric(node, "flotilla_upload_sessions").await?;
+    }
+    Ok(open)
 }
 
 fn host_of(url: &str) -> String {

@@ -293,14 +293,18 @@ async fn webhooks(on: &Installation, client: &Client) -> anyhow::Result<()> {
         let image = format!("--image=flotilla.flotilla.svc:5000/{image}");
         on.pods.kubernetes.kubectl(&["run", "app", "-n", "default", "--dry-run=server", &image]).await
     };
+    let (kind, name) = WEBHOOKS;
+    // Only a denial proves it: if a webhook fails, the pod is admitted.
     let is_trusted = async || {
-        let said = create("good").await?;
-        ensure!(said.done, "{}", said.err);
+        let configuration = on.get(&format!("{kind}/{name}")).await?;
+        ensure!(configuration["webhooks"][0]["clientConfig"]["caBundle"].is_string(), "no caBundle");
+        let denied = create("bad").await?;
+        ensure!(!denied.done && denied.err.contains("judge.flotilla.dev"), "{}{}", denied.out, denied.err);
+        let admitted = create("good").await?;
+        ensure!(admitted.done, "{}", admitted.err);
         Ok(())
     };
     until_ok(TRUSTED_WITHIN, "the webhooks are trusted", is_trusted).await?;
-    let denied = create("bad").await?;
-    ensure!(!denied.done && denied.err.contains("judge.flotilla.dev"), "{}{}", denied.out, denied.err);
 
     let cleared = json!([{"op": "remove", "path": "/webhooks/0/clientConfig/caBundle"}]).to_string();
     let patch = ["patch", "validatingwebhookconfiguration", "flotilla", "--type=json", "-p", &cleared];
@@ -308,7 +312,6 @@ async fn webhooks(on: &Installation, client: &Client) -> anyhow::Result<()> {
     until_ok(TRUSTED_WITHIN, "the webhooks are trusted again", is_trusted).await?;
 
     let api = on.pods.kubernetes.client();
-    let (kind, name) = WEBHOOKS;
     let mut configuration = on.get(&format!("{kind}/{name}")).await?;
     configuration["metadata"] = json!({"name": name});
     configuration["webhooks"][0]["clientConfig"]["caBundle"] = Value::Null;
