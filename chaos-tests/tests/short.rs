@@ -27,7 +27,7 @@ async fn the_chart_forms_a_cluster_whose_pods_roll_under_load() -> anyhow::Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pushes_survive_the_death_of_the_leader() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
-    scenarios::kill_leader(2, seed()).await
+    scenarios::kill_leader(3, seed()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -63,8 +63,10 @@ fn c34_the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> 
         let location = patched.location()?;
         cluster.node(0).stop().await?;
         until_ok(SOON, "two nodes have a leader", async || {
-            clients[1].open_upload("c34/stopped").await?;
-            clients[2].open_upload("c34/stopped").await?;
+            for client in &clients[1..] {
+                client.get("/api/v1/cluster?current=true").await?.expect(&[200])?;
+                client.open_upload("c34/stopped").await?;
+            }
             Ok(())
         })
         .await?;
@@ -89,7 +91,7 @@ fn c34_the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> 
 
 #[test]
 fn c36_many_clients_push_the_same_blob_at_the_same_moment() -> Result<()> {
-    on_cluster(async |cluster| {
+    on_own_cluster(async |cluster| {
         const CLIENTS: usize = 8;
         const SIZE_BYTES: usize = 20 << 20;
         let image = Image::random(&mut rand::rng(), &[SIZE_BYTES]);
@@ -116,7 +118,6 @@ fn c36_many_clients_push_the_same_blob_at_the_same_moment() -> Result<()> {
         for number in (0..CLIENTS).filter(|number| number % 4 != 3) {
             blob_everywhere(cluster, &format!("c36/app-{number}"), &digest, SIZE_BYTES).await?;
         }
-        // No other test pushes a blob of more than 8 MiB.
         let hex = digest.trim_start_matches("sha256:");
         until_ok(SOON, "one file on each node, and nothing staged", async || {
             for node in cluster.nodes() {

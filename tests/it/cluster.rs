@@ -21,16 +21,22 @@ fn a_running_node_is_healthy_and_ready() -> Result<()> {
 fn every_node_describes_the_same_healthy_cluster() -> Result<()> {
     on_cluster(async |cluster| {
         push_small(cluster, "status/app", "v1").await?;
-        let mut leaders = Vec::new();
-        for client in each(cluster) {
-            let document = until_ok(SOON, "nobody is behind", async || {
+        let documents = until_ok(SOON, "all nodes name the same leader, and nobody is behind", async || {
+            let mut documents: Vec<serde_json::Value> = Vec::new();
+            for client in each(cluster) {
                 let document = client.get("/api/v1/cluster").await?.expect(&[200])?.json();
-                let nodes = document["nodes"].as_array().context("nodes")?.clone();
+                let nodes = document["nodes"].as_array().context("nodes")?;
                 ensure!(nodes.iter().all(|node| node["lag"] == 0 && node["blobs"]["missing"] == 0), "{document}");
-                Ok(document)
-            })
-            .await?;
-            ensure!(document["verdict"] == "healthy", "{document}");
+                ensure!(document["verdict"] == "healthy", "{document}");
+                let leader = &documents.first().unwrap_or(&document)["leader"]["name"];
+                ensure!(document["leader"]["name"] == *leader, "another node names {leader}: {document}");
+                documents.push(document);
+            }
+            Ok(documents)
+        })
+        .await?;
+        for document in &documents {
+            ensure!(document["cluster_id"] == documents[0]["cluster_id"], "{documents:?}");
             ensure!(document["failures_tolerated"] == 1, "{document}");
             ensure!(document["cluster_id"].as_str().is_some_and(|id| !id.is_empty()), "{document}");
             ensure!(document["term"].as_u64().is_some_and(|term| term > 0), "{document}");
@@ -50,9 +56,7 @@ fn every_node_describes_the_same_healthy_cluster() -> Result<()> {
                 ensure!(node["applied_index"].as_u64().is_some_and(|index| index > 0), "{node}");
                 ensure!(node["blobs"]["held"].is_u64(), "{node}");
             }
-            leaders.push((document["cluster_id"].clone(), document["leader"]["name"].clone()));
         }
-        ensure!(leaders.iter().all(|leader| *leader == leaders[0]), "the nodes differ: {leaders:?}");
         Ok(())
     })
 }

@@ -31,7 +31,7 @@ async fn a_crash_of_the_leader_is_rehearsed_and_judged_by_the_objectives() -> Re
     // Bounds that hold on a busy machine: how fast it is, is not what this asks.
     let met = ["--objective", "push-gap=60s", "--objective", "lost=0", "--objective", "stale=0"];
     let [report, said] =
-        drill(&urls[0], &[&["--json", "--duration", "2s"], &met[..], &["--"], &crash].concat(), 0).await?;
+        drill(&urls[0], &[&["--json", "--duration", "5s"], &met[..], &["--"], &crash].concat(), 0).await?;
     ensure!(said.contains("is ready") && said.contains("healthy again"), "{said}");
 
     let report: Value = serde_json::from_str(&report)?;

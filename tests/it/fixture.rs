@@ -8,10 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Reply, Way};
-use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::cluster::{Cluster, Node, Options};
 pub(crate) use chaos_tests::fixture::{SOON, add, each, flotilla, push_small};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::raw::{Connection, Head};
+use chaos_tests::wait::until;
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::OnceCell;
@@ -64,6 +65,11 @@ pub(crate) fn on_cluster_with(options: Options, test: impl AsyncFnOnce(&Cluster)
         let result = test(&cluster).await;
         cluster.judged(result)
     })
+}
+
+/// Waits until a node has the file of a blob. Just after a push, its own counts do not show yet that it lacks one.
+pub(crate) async fn has_file(node: &Node, digest: &str) -> Result<()> {
+    until(SOON, "the node has its copy", async || node.blob_file(digest).exists().then_some(())).await
 }
 
 /// Runs a command at any of the nodes: whether it succeeded, and what it said.

@@ -4,7 +4,6 @@ use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::Image;
-use chaos_tests::wait::until_ok;
 
 use crate::fixture::{SOON, each, flotilla, is_error, push_small, tags_of};
 
@@ -72,16 +71,18 @@ async fn all_are_full(cluster: &mut Cluster) -> Result<()> {
     let (ran, said) = flotilla(&["gc", "run", "--url", &cluster.node(2).url]).await?;
     ensure!(ran, "{said}");
     restart(cluster, "1B").await?;
-    // A node that was ready first may have lost its quorum while the others restarted.
-    until_ok(SOON, "pushes work again", async || push_small(cluster, "full/app", "more").await).await?;
+    push_small(cluster, "full/app", "more").await?;
     ensure!(tags_of(&each(cluster)[0], "full/app").await? == ["kept", "more"], "the tags");
     Ok(())
 }
 
 async fn restart(cluster: &mut Cluster, min_free: &str) -> Result<()> {
+    // All at once: a node that is ready first would lose its quorum while the others restart.
+    for node in cluster.nodes() {
+        node.stop().await?;
+    }
     for number in 0..cluster.nodes().len() {
         let node = cluster.node_mut(number);
-        node.stop().await?;
         node.set_argument("--min-free", min_free);
         node.restart()?;
     }

@@ -188,9 +188,9 @@ fn a_head_of_an_old_unused_blob_does_not_wait_for_the_log() -> Result<()> {
 fn a_deleted_manifest_stays_as_long_as_the_history_of_its_tag() -> Result<()> {
     on_own_cluster(async |cluster| {
         let (repository, clients) = ("gc/history", each(cluster));
-        settings(cluster, 1, 3600).await?;
         let image = Image::random(&mut rand::rng(), &[FILE]);
         clients[0].push(repository, "v1", &image, Way::Put).await?;
+        settings(cluster, 1, 3600).await?;
         let then = clients[0].manifest(repository, "v1").await?.expect(&[200])?;
         let then = then.header("flotilla-revision").context("a revision")?.to_owned();
         clients[1].delete(&format!("/v2/{repository}/manifests/{}", image.digest)).await?.expect(&[202])?;

@@ -1,5 +1,7 @@
 //! Documents that are small on the wire and would be large in memory.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Way};
@@ -9,7 +11,7 @@ use chaos_tests::webhooks::{Hook, pod};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
-use crate::fixture::{each, push_small};
+use crate::fixture::push_small;
 
 /// Requests at a time.
 const PARALLEL: usize = 48;
@@ -26,7 +28,8 @@ fn many_values() -> String {
 async fn many_documents_of_many_values_at_once_take_bounded_memory() -> Result<()> {
     let cluster = Cluster::start(Options { nodes: 1, webhooks: true, ..Options::default() }).await?;
     let result = async {
-        let (client, repository) = (&each(&cluster)[0], "memory/app");
+        // The node parses these one at a time, so a request may wait for long.
+        let (client, repository) = (&cluster.client().with_timeout(Duration::from_secs(60)), "memory/app");
         let (image, pushed) = push_small(&cluster, repository, "v1").await?;
         client.push_blob(repository, &Bytes::from_static(b"{}"), Way::Put).await?;
         let values = many_values();

@@ -208,12 +208,22 @@ async fn pulls_from(cluster: &Cluster, program: &Path, programs: [PathBuf; 2], f
     set_up(&mirrors).await?;
 
     let first = cluster.node(0);
-    // The node waits for this upload before it stops.
-    client.only(0).open_upload("team/app").await?;
+    let upload = client.only(0).open_upload("team/app").await?;
+    // The node waits for this upload before it stops, but only while it continues.
+    let uploading = async {
+        for _ in 0..100 {
+            client.only(0).patch(&upload, None, Bytes::from_static(b"x")).await?.expect(&[202])?;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+        anyhow::bail!("the pull has not ended")
+    };
     let (stopped, pulled) = tokio::join!(first.stop(), async {
         let is_draining = async || Ok(client.only(0).get("/readyz").await?.expect(&[503])?);
         until_ok(SOON, "the first node is draining", is_draining).await?;
-        same("the first node is draining").await?;
+        tokio::select! {
+            pulled = same("the first node is draining") => pulled?,
+            ended = uploading => return ended,
+        }
         ensure!(first.alive(), "the node has stopped too early");
         Ok(())
     });

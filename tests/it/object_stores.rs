@@ -242,7 +242,7 @@ impl Objects {
                 if self.checksums == Checksums::Demanded && checksums != parts.len() {
                     return Answer::refusal(400, "InvalidPart", "a part has no checksum");
                 }
-                self.objects.lock().insert(request.name.clone(), parts.into_values().flatten().collect());
+                self.objects.lock().insert(request.name.clone(), Vec::from_iter(parts.into_values()).concat());
                 Answer::new(200, "<CompleteMultipartUploadResult><ETag>\"1\"</ETag></CompleteMultipartUploadResult>")
             }
             "DELETE" => match self.objects.lock().remove(&request.name) {

@@ -13,7 +13,7 @@ use chaos_tests::image::{Image, sha256};
 use chaos_tests::wait::until_ok;
 use serde_json::Value;
 
-use crate::fixture::{SOON, flotilla, on_own_cluster};
+use crate::fixture::{SOON, flotilla, has_file, on_own_cluster};
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     let done = Command::new("cp").arg("-a").arg(from).arg(to).status()?;
@@ -49,7 +49,7 @@ fn a_node_with_an_older_copy_of_its_disk_does_not_count_until_it_is_rebuilt() ->
         let (node, third) = (followers.next().context("a follower")?, followers.next().context("a follower")?);
         let layer = Image::random(&mut rand::rng(), &[100_000]);
         cluster.client_of(leader).push("app", "before", &layer, Way::Put).await?;
-        cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;
+        has_file(node, &sha256(&layer.blobs[1])).await?;
         let former = node.data_dir.with_extension("former");
         node.stop().await?;
         copy(&node.data_dir, &former)?;
@@ -57,6 +57,8 @@ fn a_node_with_an_older_copy_of_its_disk_does_not_count_until_it_is_rebuilt() ->
         cluster.wait_ready(SOON).await?;
         let image = Image::random(&mut rand::rng(), &[2_000]);
         let pushed = cluster.client_of(node).push("app", "after", &image, Way::Put).await?;
+        // Then the node has applied it, and the copy is older for certain.
+        cluster.client_of(node).verify(&pushed).await?;
         node.stop().await?;
         fs::remove_dir_all(&node.data_dir)?;
         fs::rename(&former, &node.data_dir)?;

@@ -11,7 +11,7 @@ use chaos_tests::image::Image;
 use chaos_tests::wait::until_ok;
 use flotilla_storage::{Keyspace, Metadata as _, MetadataStore};
 
-use crate::fixture::{RUNTIME, SOON, each, flotilla, on_own_cluster, push_small};
+use crate::fixture::{RUNTIME, SOON, each, flotilla, has_file, on_own_cluster, push_small};
 
 /// How long it may take until the survivor accepts pushes.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
@@ -159,8 +159,8 @@ fn fsck_finds_and_repairs_damage() -> Result<()> {
         let (_, image) = push_small(cluster, "app", "v1").await?;
         let blob = chaos_tests::image::random_bytes(&mut rand::rng(), 300_000);
         cluster.client().push_blob("app", &blob, Way::Put).await?;
-        cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;
         let node = cluster.node(1);
+        has_file(node, &chaos_tests::image::sha256(&blob)).await?;
         let fsck = async |arguments: &[&str]| {
             let dir = node.data_dir.to_str().context("a path")?;
             flotilla(&[&["fsck", "--data-dir", dir], arguments].concat()).await
@@ -262,7 +262,12 @@ async fn lose_a_row(cluster: &Cluster) -> Result<()> {
     })
     .await?;
     ensure!(node.log().contains("the state of this node is wrong"), "{}", node.log_tail());
-    ensure!(cluster.node(0).alive() && cluster.node(1).alive(), "the others must continue");
-    // Elsewhere, this message means that the test has failed.
-    Ok(fs::write(cluster.folder().join(format!("{}.log", node.name)), "")?)
+    for other in &cluster.nodes()[..2] {
+        ensure!(other.alive() && !other.log().contains("the state of this node is wrong"), "{}", other.log_tail());
+    }
+    // The others may have noticed the difference, too. Elsewhere, these messages mean that the test has failed.
+    Ok(cluster
+        .nodes()
+        .iter()
+        .try_for_each(|node| fs::write(cluster.folder().join(format!("{}.log", node.name)), ""))?)
 }

@@ -318,9 +318,18 @@ fn the_cache_keeps_signatures_with_their_image_and_an_upstream_that_is_away_leav
 
         // The signature of `pulled` is the oldest of all, but its image stays in use.
         it.client.apply("kind: retention\nquotas: [{repositories: hub/**, limit: 1MiB}]").await?;
-        for (image, _) in &images {
+        for ((image, _), layers) in images.iter().zip([1, 2, 2]) {
             it.client.manifest("hub/tool", "pulled").await?.expect(&[200])?;
             it.client.pull_blob("hub/tool", &sha256(&image.blobs[1])).await?;
+            // A client has the blob before it is stored, and only what is stored counts towards the quota.
+            until_ok(SOON, "the layer is stored", async || {
+                let sizes = it.client.get("/api/v1/repositories").await?.expect(&[200])?.json();
+                let cached =
+                    sizes["repositories"].as_array().into_iter().flatten().find(|one| one["name"] == "hub/tool");
+                ensure!(cached.and_then(|cached| cached["bytes"].as_u64()) >= Some(400_000 * layers), "{sizes}");
+                Ok(())
+            })
+            .await?;
         }
         until_ok(SOON, "an image is evicted", async || {
             ensure!(!stored().await?.contains(&format!("\"digest\":\"{}\"", images[1].0.digest)));

@@ -32,7 +32,12 @@ impl FullDisk {
         let filler = Self(node.data_dir.join("filler"));
         let free = run(Command::new("df").args(["--output=avail", "--block-size=1K"]).arg(&node.data_dir))?;
         let free: u64 = free.lines().last().context("the free space")?.trim().parse()?;
-        run(Command::new("fallocate").args(["--length", &format!("{}KiB", free - 1024)]).arg(&filler.0))?;
+        let allocated =
+            run(Command::new("fallocate").args(["--length", &format!("{}KiB", free - 1024)]).arg(&filler.0));
+        // The node may have written something in the meantime.
+        if allocated.as_ref().is_err_and(|error| !format!("{error:#}").contains("No space left")) {
+            allocated?;
+        }
         let mut file = OpenOptions::new().append(true).open(&filler.0)?;
         loop {
             match file.write_all(&[1; 1024]) {

@@ -15,6 +15,7 @@ use super::network::{HOSTS, Sandbox};
 use super::probe::{Probe, ask};
 use super::{Container, FORMER, MACHINE, Machine};
 use crate::client::Method;
+use crate::fixture::SOON;
 use crate::process::{Process, Signal};
 
 /// How often a pod is looked at.
@@ -84,7 +85,8 @@ impl Machine {
 
     /// Services that only select this pod. There is no kube-proxy, so the pod itself gets their addresses.
     async fn services_of(&self, pod: &Pod) -> anyhow::Result<Vec<(Ipv4Addr, String)>> {
-        let services = self.api.get(&pod.path("services", "")).await?.expect(&[200])?.json();
+        // Unlike the other requests of a kubelet, this one is not repeated.
+        let services = self.api.clone().with_timeout(SOON).get(&pod.path("services", "")).await?.expect(&[200])?.json();
         let own = list(&services["items"]).filter_map(|service| {
             let selected = &service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"];
             let address = service["spec"]["clusterIP"].as_str().filter(|_| *selected == *pod.name)?;

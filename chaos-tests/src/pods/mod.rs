@@ -125,7 +125,12 @@ impl Pods {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {
             "name": MACHINE, "labels": {"kubernetes.io/os": "linux"},
         }});
-        machine.send(Method::POST, "/api/v1/nodes", &node).await?;
+        let headers = [("content-type", "application/json")];
+        kubernetes
+            .client()
+            .send(Method::POST, "/api/v1/nodes", &headers, node.to_string().into())
+            .await?
+            .expect(&[201])?;
         let mut task = JoinSet::new();
         task.spawn(run_all(Arc::clone(&machine), format!("/api/v1/namespaces/{namespace}/pods")));
         Ok(Self { kubernetes, machine, folder, _task: task })

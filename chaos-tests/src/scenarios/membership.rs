@@ -149,7 +149,8 @@ async fn last_copies(cluster: &mut Cluster) -> Result<()> {
         Ok(sha256(&blob))
     };
     let mut pushed = Vec::new();
-    for number in 0..12 {
+    // So many that each of four nodes gets some. With 12, a given node gets none in 3 % of the runs.
+    for number in 0..64 {
         pushed.push(push(cluster, number % 3).await?);
     }
     let (done, said) = node(cluster, 0, &["remove", "n2"]).await?;
@@ -170,7 +171,9 @@ async fn last_copies(cluster: &mut Cluster) -> Result<()> {
     for digest in &pushed {
         each(cluster)[0].pull_blob("last/app", digest).await?;
     }
-    let lost = cluster.status(cluster.node(0)).await?.member("n3").and_then(|member| Some(member.blobs.as_ref()?.held));
+    // Until then, another node may have a surplus copy.
+    let status = cluster.settled(&Vec::from_iter(&cluster.nodes()[..3]), SOON).await?;
+    let lost = status.member("n3").and_then(|member| Some(member.blobs.as_ref()?.held));
     let (done, said) = node(cluster, 0, &["remove", "n3", "--force"]).await?;
     ensure!(done && said.contains("this may have been lost: it holds"), "{said}");
     // What has gone with it is told of, and keeps no newcomer from its vote.

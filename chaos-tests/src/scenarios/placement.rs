@@ -87,8 +87,8 @@ async fn shared_by_five(cluster: &Cluster) -> Result<()> {
     }
     let clients = &each(cluster)[..3];
     all_come_back(clients, &pushed).await?;
+    let image = Image::random(&mut rand::rng(), &[BLOB_BYTES; 3]);
     let more = until_ok(SOON, "pushes go on without two of five", async || {
-        let image = Image::random(&mut rand::rng(), &[BLOB_BYTES; 3]);
         Ok(clients[0].push("spread/app", "later", &image, Way::Put).await?)
     });
     let more = more.await?;
