@@ -53,20 +53,25 @@ impl Documents {
         Self { in_force, compiled: Arc::default(), are_expected, own_names: own_names.into() }
     }
 
+    /// The revision of the last change to any document that decisions depend on.
+    ///
+    /// # Errors
+    /// The data is damaged.
+    pub(super) fn changed(registry: &Registry) -> Result<u64, StorageError> {
+        let kinds = ["policy", "settings", "block", "signer"];
+        kinds.iter().try_fold(0, |changed, kind| Ok(registry.kind_revision(kind)?.max(changed)))
+    }
+
     /// The documents that were in force at an applied revision.
     ///
     /// # Errors
     /// The data is damaged, an enforced policy depends on unreadable settings, or the initial policies
     /// are not in force yet.
     pub(crate) fn at(&self, registry: &Registry, revision: u64) -> Result<Compiled, NoDocuments> {
-        let policies_changed = registry.kind_revision("policy")?;
-        if policies_changed == 0 && self.are_expected {
+        if self.are_expected && registry.kind_revision("policy")? == 0 {
             return Err(NoDocuments::NotYet);
         }
-        let mut changed = policies_changed;
-        for kind in ["settings", "block", "signer"] {
-            changed = changed.max(registry.kind_revision(kind)?);
-        }
+        let changed = Self::changed(registry)?;
         let known = self.compiled.lock().clone();
         if let Some(compiled) = known.filter(|compiled| compiled.changed == changed && changed <= revision) {
             return Ok(compiled);

@@ -1,5 +1,5 @@
 //! What a decision needs from outside the state of this node: images and signatures of upstreams that nobody has pulled yet,
-//! and signatures that are too large for the log. All of it has a deadline, and a failure never admits an image.
+//! and signatures that are too large for the log. All of it has a deadline, and a failure never satisfies a policy.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use super::Admission;
+use super::documents::Documents;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::http::memory::Share;
@@ -67,31 +68,36 @@ impl Lookups {
         Self { may_fetch: false, ..self }
     }
 
-    /// Brings this node up to date for a decision on the images that `images` returns, in at most three times `patience`.
-    /// Also returns whether its data may be stale.
+    /// Looks up the images that `images` returns and brings this node up to date, in at most three times `patience`. Also
+    /// returns whether its data may be stale.
     pub(super) async fn for_images(
         admission: &Arc<Admission>,
-        images: impl FnOnce(&ImageRules) -> Vec<String> + Send + 'static,
+        images: impl FnOnce(&ImageRules) -> Vec<String> + Clone + Send + 'static,
         patience: Duration,
     ) -> (Self, bool) {
-        let (mut lookups, until) = (Self::within(admission, 3 * patience), Instant::now() + 2 * patience);
-        // First, because the state says what to look up. Without a recent block, its tag would never be recognised.
+        let (mut lookups, known) = (Self::within(admission, 3 * patience), admission.consensus.applied_index());
+        lookups.fetch_images(admission, images.clone(), 2 * patience).await;
         let is_stale = admission.catch_up(patience).await;
-        let has_asked = lookups.fetch_images(admission, images, until).await;
-        // Another node may have stored what was fetched.
-        (lookups, is_stale || (has_asked && admission.catch_up(patience).await))
+        // The documents say what to look up. A node that had missed a block would not recognise the image under another tag.
+        let has_learned = || Documents::changed(admission.consensus.registry()).is_ok_and(|changed| changed > known);
+        if !admission.fetcher.has_upstreams() || !has_learned() {
+            return (lookups, is_stale);
+        }
+        let patience = lookups.deadline.saturating_duration_since(Instant::now()) / 3;
+        lookups.fetch_images(admission, images, 2 * patience).await;
+        (lookups, admission.catch_up(patience).await)
     }
 
-    /// Fetches the manifests of the images that belong to an upstream, and returns whether there are any. What has not
-    /// arrived by `until` is fetched in the background.
+    /// Fetches the manifests of the images that belong to an upstream. What takes longer than `limit` is fetched in the
+    /// background.
     async fn fetch_images(
         &mut self,
         admission: &Arc<Admission>,
         images: impl FnOnce(&ImageRules) -> Vec<String> + Send + 'static,
-        until: Instant,
-    ) -> bool {
+        limit: Duration,
+    ) {
         if !admission.fetcher.has_upstreams() {
-            return false;
+            return;
         }
         let known = admission.clone();
         let found = web::block(move || {
@@ -109,8 +115,7 @@ impl Lookups {
             };
             images(&documents.rules).iter().filter_map(wanted).collect()
         });
-        let found = found.await.unwrap_or_default();
-        let has_asked = !found.is_empty();
+        let (found, until) = (found.await.unwrap_or_default(), Instant::now() + limit);
         let fetched = found
             .iter()
             .map(|(repository, reference)| timeout_at(until, admission.fetcher.look_up(repository, reference)));
@@ -124,7 +129,6 @@ impl Lookups {
                 Err(_) => drop(self.failures.insert(repository, LATE.to_owned())),
             }
         }
-        has_asked
     }
 
     /// The manifest of a tag that is not here because it is blocked. A machine would get it from the upstream instead.

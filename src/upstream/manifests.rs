@@ -308,6 +308,8 @@ impl Fetcher {
         let Some(RemoteManifest { digest, media_type, body }) = self.read_new(cached, reference, current).await? else {
             return Ok(Fetched::default());
         };
+        // This node may have missed a block. Without a quorum, it cannot store the manifest anyway.
+        let _ = self.0.consensus.read_barrier().await;
         if self.0.consensus.registry().blocked_by(&digest)?.is_some() {
             return match current {
                 Some(_) => Err(RemoteError::new(StatusCode::CONFLICT, "its new version is blocked")),

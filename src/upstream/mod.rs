@@ -155,8 +155,8 @@ impl Fetcher {
         self.0.upstreams.all(self.0.consensus.registry()).is_ok_and(|upstreams| !upstreams.is_empty())
     }
 
-    /// Fetches a manifest that is not here yet, if its repository has an upstream. Returns its digest if it is not
-    /// fetched because it is blocked.
+    /// Fetches a manifest that is not here yet, if its repository has an upstream. Returns its digest if it is
+    /// blocked and not stored.
     ///
     /// # Errors
     /// Those of the upstream.
@@ -166,7 +166,12 @@ impl Fetcher {
         reference: &str,
     ) -> Result<Option<Digest>, RemoteError> {
         let Some(cached) = self.cached(repository)? else { return Ok(None) };
-        Ok(self.manifest(&cached, reference).await?.blocked)
+        let found = self.manifest(&cached, reference).await?;
+        match found.unkept {
+            // The node that fetched it may have had no quorum, and so not know the block.
+            Some(unkept) => Ok(self.0.consensus.registry().blocked_by(&unkept.digest)?.map(|_| unkept.digest)),
+            None => Ok(found.blocked),
+        }
     }
 
     /// Whether a repository holds the images of an upstream.
