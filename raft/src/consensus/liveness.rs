@@ -29,8 +29,8 @@ const PING_EACH: Duration = Duration::from_millis(250);
 /// enough time to refuse a write within 2 s, and for a busy node to answer.
 const SILENCE_MAX: Duration = Duration::from_millis(1250);
 
-/// While this process stands still, it cannot hear the others, so that time does not count as their silence. A longer
-/// pause than this does: what they last said is out of date by then.
+/// While this process stands still, it cannot hear the others, so that time does not count as their silence. This is
+/// the most that is left out since a member's last answer.
 const OWN_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long one ping may take.
@@ -146,12 +146,13 @@ impl Liveness {
 
     fn silence_of(&self, id: NodeId) -> Option<Duration> {
         let seen = self.shared.seen.lock();
-        Some(seen.get(&id)?.at?.elapsed().saturating_sub(self.own_pause()))
+        let Contact { at: Some(at), pong: Some((_, answered)), .. } = seen.get(&id)? else { return None };
+        Some(at.elapsed().saturating_sub(self.own_pause()).max(answered.elapsed().saturating_sub(OWN_PAUSE_MAX)))
     }
 
     /// How long this process has stood still: by so much the pings are overdue.
     fn own_pause(&self) -> Duration {
-        self.shared.pings_due.lock().elapsed().min(OWN_PAUSE_MAX)
+        self.shared.pings_due.lock().elapsed()
     }
 
     /// Records that pings are sent now.
@@ -164,11 +165,10 @@ impl Liveness {
         *self.shared.pings_due.lock() = now + PING_EACH;
     }
 
-    /// The node's last answer, if it is reachable.
+    /// The node's last answer, if it is reachable. Decisions depend on it, so it expires even while this process stands still.
     pub(crate) fn pong(&self, id: NodeId) -> Option<Pong> {
-        self.reachable(id)
-            .then(|| self.shared.seen.lock().get(&id).and_then(|seen| Some(seen.pong.as_ref()?.0.clone())))
-            .flatten()
+        let (pong, answered) = self.shared.seen.lock().get(&id)?.pong.clone()?;
+        (answered.elapsed() < SILENCE_MAX && self.reachable(id)).then_some(pong)
     }
 
     /// How long a node has run the same release, and how long ago it last answered, as far as this process knows.
@@ -344,7 +344,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(3)).await;
         assert!(liveness.reachable(2), "before the next pings");
         liveness.pinging();
-        assert!(liveness.reachable(2), "before their answers");
+        assert!(liveness.reachable(2) && liveness.pong(2).is_none(), "before their answers");
         for _ in 0..SILENCE_MAX.div_duration_f32(PING_EACH) as u32 {
             tokio::time::advance(PING_EACH).await;
             liveness.pinging();
@@ -352,10 +352,11 @@ mod tests {
         assert!(!liveness.reachable(2), "it was asked, and did not answer");
 
         answers();
-        tokio::time::advance(OWN_PAUSE_MAX + SILENCE_MAX).await;
-        assert!(!liveness.reachable(2), "after a long pause");
-        liveness.pinging();
-        assert!(!liveness.reachable(2), "until it answers");
+        for _ in 0..2 {
+            tokio::time::advance((OWN_PAUSE_MAX + SILENCE_MAX) / 2).await;
+            liveness.pinging();
+        }
+        assert!(!liveness.reachable(2), "the pauses are too long together");
     }
 
     #[test]
