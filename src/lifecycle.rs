@@ -276,7 +276,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.running.start(&node.tasks);
     node.fetcher.start(&node.tasks);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
-    let (began, mut recognised) = (Instant::now(), Instant::now());
+    let (mut began, mut recognised) = (Instant::now(), Instant::now());
     loop {
         if consensus.read_barrier().await.is_ok() {
             readiness.caught_up();
@@ -284,7 +284,10 @@ async fn start(node: web::Data<Node>, task: Task) {
         }
         // Peers that did not answer at first may turn out to belong to another cluster.
         if recognised.elapsed() > RECOGNISED_EVERY {
-            consensus.recognised().await;
+            if consensus.recognised().await {
+                // Otherwise, one missed answer of theirs would make this node serve its own state.
+                began = Instant::now();
+            }
             recognised = Instant::now();
         }
         // While there is a majority, the other nodes serve newer state, however long this one takes to catch up. Nodes

@@ -121,20 +121,21 @@ async fn check_with_others(
 
 impl Consensus {
     /// Waits while some peers belong to another cluster and none to this node's: the node may have the wrong data.
-    pub async fn recognised(&self) {
-        let mut is_logged = false;
+    /// Returns whether it had to wait.
+    pub async fn recognised(&self) -> bool {
+        let mut has_waited = false;
         loop {
             // These calls name the member's id, so another node at its address cannot answer.
             if self.members().len() > 1 && self.quorum_reachable() {
-                return;
+                return has_waited;
             }
             let own = self.identity().cluster_id;
-            let Some(own) = own.or(self.options().cluster_id) else { return };
+            let Some(own) = own.or(self.options().cluster_id) else { return has_waited };
             let (Verdict::Doubt(other) | Verdict::Foreign(other)) = ask_peers(self.options(), self.client(), own).await
             else {
-                return;
+                return has_waited;
             };
-            if !std::mem::replace(&mut is_logged, true) {
+            if !std::mem::replace(&mut has_waited, true) {
                 tracing::error!(
                     cluster_id = %own,
                     other_cluster_id = %other,
