@@ -20,9 +20,9 @@ use uuid::Uuid;
 /// How long to wait for a connection before the caller tries another peer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long to wait for a connection to the owner of an upload session, which no other peer can replace. The caller
-/// gives up sooner if the owner stops answering pings.
-const OWNER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for a connection to a peer that no other can replace: the owner of an upload session, or the holder
+/// of a copy that is to be sealed. Callers turn elsewhere sooner if it stops answering.
+const PATIENT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for a request that does not read or write blobs.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ const SYNC_BYTES_PER_SECOND: u64 = 8 * 1024 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     /// Not a member, no connection, or the connection broke.
-    #[error("cannot reach node {node:012x}: {source}")]
+    #[error("cannot reach node {node:012x}: {source}{}", first_cause(source))]
     Unreachable {
         /// The peer.
         node: NodeId,
@@ -78,6 +78,12 @@ pub(crate) enum PeerError {
     },
 }
 
+/// The reason behind an error of a request, after a colon. Its own text only says that the request failed.
+fn first_cause(error: &reqwest::Error) -> String {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    causes.last().map(|cause| format!(": {cause}")).unwrap_or_default()
+}
+
 /// What a copy of an upload must contain to become a blob.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub(crate) struct Seal {
@@ -95,7 +101,7 @@ pub(crate) struct Seal {
 pub(crate) struct PeerClient {
     control: reqwest::Client,
     stream: reqwest::Client,
-    sessions: reqwest::Client,
+    patient: reqwest::Client,
 }
 
 impl PeerClient {
@@ -114,7 +120,7 @@ impl PeerClient {
         };
         // A body may take hours, so only the time without progress is limited. Each call does that itself.
         let (control, stream) = (builder().timeout(CONTROL_TIMEOUT).build()?, builder().build()?);
-        Ok(Self { control, stream, sessions: builder().connect_timeout(OWNER_CONNECT_TIMEOUT).build()? })
+        Ok(Self { control, stream, patient: builder().connect_timeout(PATIENT_CONNECT_TIMEOUT).build()? })
     }
 
     /// The size in bytes of a blob that the peer holds durably, and its promise; `None` if it does not hold it.
@@ -198,7 +204,7 @@ impl PeerClient {
     pub(crate) async fn seal(&self, peer: &Member, upload: Uuid, seal: Seal) -> Result<u64, PeerError> {
         let Seal { digest, size, sums } = seal;
         let url = format!("{}/seal?digest={digest}&size={size}&sums={sums}", self.copy_url(peer, upload));
-        promised_by(peer, self.send(peer, self.control.post(url).timeout(sync_timeout(size))).await?)
+        promised_by(peer, self.send(peer, self.patient.post(url).timeout(sync_timeout(size))).await?)
     }
 
     /// Makes the peer propose its unknown files for collection. Returns how many it found.
@@ -285,7 +291,7 @@ impl PeerClient {
         headers: HeaderMap,
         body: Option<Body>,
     ) -> Result<Response, PeerError> {
-        let mut request = self.sessions.request(method, self.upload_url(owner, target)).headers(headers);
+        let mut request = self.patient.request(method, self.upload_url(owner, target)).headers(headers);
         if let Some(body) = body {
             request = request.body(body);
         }
