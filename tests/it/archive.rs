@@ -330,7 +330,7 @@ fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
         let index = std::fs::read_to_string(archive.join("index.json"))?;
         let mut parts = index.split("\"flotilla.pushed\":\"");
         let first = parts.next().context("an index")?.to_owned();
-        let old: Vec<_> = parts.map(|rest| format!("\"flotilla.pushed\":\"1999{}", &rest[4..])).collect();
+        let old: Vec<_> = parts.map(|rest| format!("\"flotilla.pushed\":\"1996{}", &rest[4..])).collect();
         ensure!(old.len() == 5, "{index}");
         std::fs::write(archive.join("index.json"), first + old.concat().as_str())?;
         client.delete("/api/v1/repositories/app").await?.expect(&[200])?;

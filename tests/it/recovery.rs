@@ -33,7 +33,7 @@ fn one_survivor_becomes_a_new_cluster_that_others_join() -> Result<()> {
 
 async fn recover(cluster: &Cluster) -> Result<()> {
     let mut images = Vec::new();
-    for number in 0..24 {
+    for number in 0..40 {
         let image = Image::random(&mut rand::rng(), &[100_000]);
         let pushed = cluster.client().push("app", &format!("v{number}"), &image, Way::Put).await?;
         images.push((pushed, chaos_tests::image::sha256(&image.blobs[1])));

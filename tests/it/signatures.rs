@@ -324,9 +324,7 @@ fn the_cache_keeps_signatures_with_their_image_and_an_upstream_that_is_away_leav
             // A client has the blob before it is stored, and only what is stored counts towards the quota.
             until_ok(SOON, "the layer is stored", async || {
                 let sizes = it.client.get("/api/v1/repositories").await?.expect(&[200])?.json();
-                let cached =
-                    sizes["repositories"].as_array().into_iter().flatten().find(|one| one["name"] == "hub/tool");
-                ensure!(cached.and_then(|cached| cached["bytes"].as_u64()) >= Some(400_000 * layers), "{sizes}");
+                ensure!(sizes["quotas"][0]["used_bytes"].as_u64() >= Some(400_000 * layers), "{sizes}");
                 Ok(())
             })
             .await?;

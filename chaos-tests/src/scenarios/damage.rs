@@ -38,10 +38,8 @@ fn flip_a_bit(node: &Node, digest: &str, offset: u64) -> Result<()> {
 
 /// Pushes a new blob, and waits until every node counts its copy. The file exists earlier, but is not used yet.
 async fn everywhere(cluster: &Cluster, blob: &Bytes) -> Result<String> {
-    let mut before = 0.0;
-    for name in ["flotilla_blobs_held", "flotilla_blobs_missing"] {
-        before += cluster.metric(cluster.node(0), name).await?;
-    }
+    let before = cluster.status(cluster.node(0)).await?.nodes.remove(0).blobs.context("no counts")?;
+    let before = (before.held + before.missing) as f64;
     each(cluster)[0].push_blob("rot/app", blob, Way::Put).await?;
     for node in cluster.nodes() {
         until_ok(SOON, "every node has its copy", async || {

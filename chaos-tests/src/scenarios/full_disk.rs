@@ -83,7 +83,7 @@ fn start_stopped(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Pushes ten images to each of these nodes.
 async fn push(cluster: &Cluster, seed: u64, name: &str, nodes: &[Node]) -> anyhow::Result<Vec<Pushed>> {
-    let mut random = random(seed, name.len() as u64, 0);
+    let mut random = random(seed, name.bytes().map(u64::from).sum(), 0);
     let mut pushed = Vec::new();
     for node in nodes {
         for number in 0..10 {
