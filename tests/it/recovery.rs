@@ -266,8 +266,8 @@ async fn lose_a_row(cluster: &Cluster) -> Result<()> {
         ensure!(other.alive() && !other.log().contains("the state of this node is wrong"), "{}", other.log_tail());
     }
     // The others may have noticed the difference, too. Elsewhere, these messages mean that the test has failed.
-    Ok(cluster
-        .nodes()
-        .iter()
-        .try_for_each(|node| fs::write(cluster.folder().join(format!("{}.log", node.name)), ""))?)
+    for node in cluster.nodes() {
+        fs::write(cluster.folder().join(format!("{}.log", node.name)), "")?;
+    }
+    Ok(())
 }

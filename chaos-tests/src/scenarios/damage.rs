@@ -41,15 +41,16 @@ async fn everywhere(cluster: &Cluster, blob: &Bytes) -> Result<String> {
     let before = cluster.status(cluster.node(0)).await?.nodes.remove(0).blobs.context("no counts")?;
     let before = (before.held + before.missing) as f64;
     each(cluster)[0].push_blob("rot/app", blob, Way::Put).await?;
+    let digest = sha256(blob);
     for node in cluster.nodes() {
         until_ok(SOON, "every node has its copy", async || {
             let held = cluster.metric(node, "flotilla_blobs_held").await?;
-            ensure!(held > before && node.blob_file(&sha256(blob)).exists(), "{} has {held} blobs", node.name);
+            ensure!(held > before && node.blob_file(&digest).exists(), "{} has {held} blobs", node.name);
             Ok(())
         })
         .await?;
     }
-    Ok(sha256(blob))
+    Ok(digest)
 }
 
 async fn is_mended(node: &Node, digest: &str) -> Result<()> {

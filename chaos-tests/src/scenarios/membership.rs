@@ -149,7 +149,7 @@ async fn last_copies(cluster: &mut Cluster) -> Result<()> {
         Ok(sha256(&blob))
     };
     let mut pushed = Vec::new();
-    // So many that each of four nodes gets some. With 12, a given node gets none in 3 % of the runs.
+    // Placement is random. With this many blobs, each of four nodes is all but certain to get some.
     for number in 0..64 {
         pushed.push(push(cluster, number % 3).await?);
     }

@@ -29,8 +29,8 @@ const PING_EACH: Duration = Duration::from_millis(250);
 /// enough time to refuse a write within 2 s, and for a busy node to answer.
 const SILENCE_MAX: Duration = Duration::from_millis(1250);
 
-/// While this process stands still, it cannot hear the others, so that time does not count as their silence. This is
-/// the most that is left out since a member's last answer.
+/// A paused process cannot hear the others, so its pauses do not count as their silence, up to this total since a
+/// member's last answer.
 const OWN_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long one ping may take.
@@ -64,7 +64,7 @@ struct LivenessState {
 
 #[derive(Clone, Default)]
 struct Contact {
-    /// When it last answered, plus the time for which this process has stood still since.
+    /// When it last answered, plus the time for which this process has been paused since.
     at: Option<Instant>,
     /// Its last answer, and when that arrived.
     pong: Option<(Pong, Instant)>,
@@ -150,7 +150,7 @@ impl Liveness {
         Some(at.elapsed().saturating_sub(self.own_pause()).max(answered.elapsed().saturating_sub(OWN_PAUSE_MAX)))
     }
 
-    /// How long this process has stood still: by so much the pings are overdue.
+    /// How long this process has been paused, measured by how overdue the pings are.
     fn own_pause(&self) -> Duration {
         self.shared.pings_due.lock().elapsed()
     }
@@ -165,7 +165,7 @@ impl Liveness {
         *self.shared.pings_due.lock() = now + PING_EACH;
     }
 
-    /// The node's last answer, if it is reachable. Decisions depend on it, so it expires even while this process stands still.
+    /// The node's last answer, if it is reachable. Decisions depend on it, so it expires even while this process is paused.
     pub(crate) fn pong(&self, id: NodeId) -> Option<Pong> {
         let (pong, answered) = self.shared.seen.lock().get(&id)?.pong.clone()?;
         (answered.elapsed() < SILENCE_MAX && self.reachable(id)).then_some(pong)
