@@ -183,4 +183,12 @@ pub enum Refusal {
         /// The document that blocks it.
         block: DocumentName,
     },
+    /// The limit on the number of blocks is reached. From level 6 on.
+    #[error(
+        "there are {limit} blocks, which is the limit: lift one with `flotilla unblock`, or add the digests to one"
+    )]
+    BlocksFull {
+        /// The limit.
+        limit: u32,
+    },
 }

@@ -11,6 +11,10 @@ use serde::{Deserialize, Serialize};
 /// The level of a state without a row for it.
 pub(crate) const FIRST: u32 = 1;
 
+/// The level from which on blocks have room of their own, [`crate::BLOCKS_MAX`]. Below it, they count towards
+/// [`crate::DOCUMENTS_MAX`].
+pub const BLOCK_ROOM_LEVEL: u32 = 6;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
@@ -28,7 +32,7 @@ impl Default for Levels {
 
 impl Levels {
     /// The levels that this release supports.
-    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: 5 };
+    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: BLOCK_ROOM_LEVEL };
 
     /// # Errors
     /// `Incompatible` if a state of this level is not supported. The text says what to do.

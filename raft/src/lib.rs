@@ -47,7 +47,7 @@ pub use consensus::{
     AppliedBlob, BlobCounts, Consensus, Options, ProposeError, RaftStatus, ReadError, Removal, RemoveError, Search,
     ServeError, StartError, Stopped, replaced_by,
 };
-pub use level::Levels;
+pub use level::{BLOCK_ROOM_LEVEL, Levels};
 pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
 pub use promises::{Pin, Promises};
@@ -56,4 +56,5 @@ pub use records::{
     RepositorySize, TagRecord, TagVersion, TotalSize,
 };
 pub use registry::{Holding, Registry, Replicas, Untagged, Whereabouts};
+pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX};
 pub use tasks::{Task, TaskRecord, Tasks};

@@ -156,6 +156,8 @@ impl FromStr for Plan {
 
     fn from_str(text: &str) -> Result<Self> {
         let (mut plan, mut given) = (Self::default(), Vec::new());
+        // With a number, a scenario would turn into one of an upgrade as soon as there is another level.
+        let text = text.replace("level newest", &format!("level {NEWEST}"));
         for (number, line) in (1..).zip(text.lines()) {
             let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
             let read = match words[..] {

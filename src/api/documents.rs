@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry};
+use flotilla_raft::{BLOCK_ROOM_LEVEL, Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -302,6 +302,18 @@ pub(super) async fn change(node: &Node, command: Command) -> Result<u64, HttpErr
     let revision = propose(node, command).await?;
     node.consensus.wait_applied_everywhere(revision).await;
     Ok(revision)
+}
+
+/// The response to a refusal, with the upgrade as a way out where it is one.
+pub(super) fn explained(node: &Node, refusal: Refusal) -> HttpError {
+    if !matches!(refusal, Refusal::DocumentsFull { .. }) || node.consensus.level() >= BLOCK_ROOM_LEVEL {
+        return refusal.into();
+    }
+    let message = format!(
+        "{refusal}. Blocks get room of their own when the upgrade is complete: upgrade all nodes, and run \
+         `flotilla cluster upgrade`"
+    );
+    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message)
 }
 
 /// Applies the documents that differ from the versions in force.

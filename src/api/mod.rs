@@ -60,7 +60,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 async fn propose(node: &Node, command: Command) -> Result<u64, HttpError> {
     require_level(node, command.level()).await?;
     let answer = node.consensus.propose(Uuid::new_v4(), command).await?;
-    answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
+    answer.result.map_err(|refusal| documents::explained(node, refusal).revision(answer.revision))?;
     Ok(answer.revision)
 }
 

@@ -300,7 +300,9 @@ impl From<Refusal> for HttpError {
             Refusal::MediaTypeDiffers { .. } => Self::bad_request(Code::ManifestInvalid, message),
             Refusal::DocumentUnknown { .. } => Self::not_found(Code::Unsupported, message),
             Refusal::DocumentChanged { .. } => Self::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message),
-            Refusal::DocumentsFull { .. } => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
+            Refusal::DocumentsFull { .. } | Refusal::BlocksFull { .. } => {
+                Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
+            }
             Refusal::InChange { number, refusal } => Self::from(*refusal).in_change(number),
             Refusal::NodeUnknown => Self::not_found(Code::Unsupported, message),
             Refusal::OtherDraining { .. } | Refusal::NobodyRemains => Self::conflict(message),

@@ -11,6 +11,7 @@ use chaos_tests::signing::Key;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
+use flotilla_raft::DOCUMENTS_MAX;
 use futures::future::try_join_all;
 
 use crate::fixture::{
@@ -337,5 +338,43 @@ fn blocks_and_signers_are_refused_until_all_nodes_can_follow() -> Result<()> {
             is_blocked(&client, "/v2/app/manifests/v1").await?;
         }
         Ok(())
+    })
+}
+
+/// Applies as many accounts as there may be documents.
+async fn use_up_documents(client: &Client) -> Result<()> {
+    let robot = |number| format!("{{kind: robot, name: r{number}, tokens: []}}\n");
+    client.apply(&Vec::from_iter((0..DOCUMENTS_MAX).map(robot)).join("---\n")).await?;
+    Ok(())
+}
+
+#[test]
+fn accounts_leave_room_for_blocks() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        push_small(cluster, "app", "v1").await?;
+        use_up_documents(&cluster.client()).await?;
+        block(cluster, "app:v1").await?;
+        is_blocked(&cluster.client(), "/v2/app/manifests/v1").await?;
+        let (done, said) = command(cluster, &["robot", "add", "another"]).await?;
+        ensure!(!done && said.contains("delete some first") && !said.contains("upgrade"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_block_that_finds_no_room_during_an_upgrade_is_told_to_complete_it() -> Result<()> {
+    let Some(former) = tools::former()? else { return Ok(()) };
+    on_cluster_with(Options { nodes: 1, binary: Some(former), ..Options::default() }, async |cluster| {
+        push_small(cluster, "app", "v1").await?;
+        use_up_documents(&cluster.client()).await?;
+        cluster.node(0).stop().await?;
+        cluster.node(0).set_program(&binary()?);
+        cluster.node(0).restart()?;
+        cluster.wait_ready(SOON).await?;
+        let (done, said) = command(cluster, &["block", "app:v1", "--reason", "CVE-1", "--yes"]).await?;
+        ensure!(!done && said.contains("flotilla cluster upgrade"), "{said}");
+        succeeds(cluster, &["cluster", "upgrade"]).await?;
+        block(cluster, "app:v1").await?;
+        is_blocked(&cluster.client(), "/v2/app/manifests/v1").await
     })
 }

@@ -45,6 +45,7 @@ const COMMANDS: &[(&str, &str)] = &[
 /// Limits, with the file and the constant that set them.
 const LIMITS: &[(&str, &str, &str)] = &[
     ("Users, robots, policies and other documents together", "raft/src/state_machine/documents.rs", "DOCUMENTS_MAX"),
+    ("Blocks, in addition to those", "raft/src/state_machine/documents.rs", "BLOCKS_MAX"),
     ("Versions of a document that are kept", "raft/src/state_machine/documents.rs", "VERSIONS_MAX"),
     ("Size of a document", "src/documents/mod.rs", "DOCUMENT_MAX"),
     ("Size of all documents in one `apply`", "src/documents/mod.rs", "CHANGE_MAX"),

@@ -9,13 +9,19 @@ use serde::de::DeserializeOwned;
 use super::{Applied, Reader, State, blocks, keys, long_rows};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, DocumentCondition};
+use crate::level::BLOCK_ROOM_LEVEL;
 use crate::names::DocumentName;
 use crate::records::{DocumentVersion, RulesRecord, SpaceRecord};
 use crate::rules::{RuleSet, Rules, SpaceRules};
 use crate::wire::{self, Kind};
 
-/// The largest number of documents, including deleted ones whose history is kept.
-pub(crate) const DOCUMENTS_MAX: usize = 1000;
+/// The largest number of documents. From [`BLOCK_ROOM_LEVEL`] on, blocks do not count. The history of deleted documents is kept
+/// until new ones need their room.
+pub const DOCUMENTS_MAX: usize = 1000;
+
+/// The largest number of blocks, from [`BLOCK_ROOM_LEVEL`] on. They are written in an emergency, so no other document may take
+/// their room.
+pub const BLOCKS_MAX: usize = 1000;
 
 /// The largest number of versions that are kept of a document.
 pub(crate) const VERSIONS_MAX: usize = 100;
@@ -47,8 +53,8 @@ pub(super) fn change(
             _ => {}
         }
     }
-    if !created.is_empty() && !make_room(state, &created)? {
-        return Ok(Err(Refusal::DocumentsFull { limit: DOCUMENTS_MAX as u32 }));
+    if let Err(refusal) = make_room(state, &created)? {
+        return Ok(Err(refusal));
     }
     for DocumentChange { name, text } in changes {
         let version = DocumentVersion { text: text.clone(), time_ms: state.time_ms(), actor: state.actor().to_owned() };
@@ -123,31 +129,49 @@ fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
     Ok(wire::decode::<DocumentVersion>(Kind::Row, row)?.text.is_none())
 }
 
-/// Makes room for new documents by forgetting the ones that were deleted first. Returns `false` if there is not enough
-/// room.
-fn make_room(state: &mut State<'_>, created: &BTreeSet<&DocumentName>) -> Result<bool, StorageError> {
+/// Makes room for new documents by forgetting the ones that were deleted first. Changes nothing if that is not enough.
+fn make_room(state: &mut State<'_>, created: &BTreeSet<&DocumentName>) -> Result<Result<(), Refusal>, StorageError> {
+    let has_block_room = state.level()? >= BLOCK_ROOM_LEVEL;
+    let is_apart = |name: &DocumentName| has_block_room && name.kind() == "block";
+    let Some(documents) = displaced(state, created, DOCUMENTS_MAX, |name| !is_apart(name))? else {
+        return Ok(Err(Refusal::DocumentsFull { limit: DOCUMENTS_MAX as u32 }));
+    };
+    let Some(blocks) = displaced(state, created, BLOCKS_MAX, is_apart)? else {
+        return Ok(Err(Refusal::BlocksFull { limit: BLOCKS_MAX as u32 }));
+    };
+    for name in documents.iter().chain(&blocks) {
+        forget_versions(state, name, 0)?;
+    }
+    Ok(Ok(()))
+}
+
+/// The deleted documents to forget so that at most `limit` remain of those that count; `None` if there are too few.
+fn displaced(
+    state: &State<'_>,
+    created: &BTreeSet<&DocumentName>,
+    limit: usize,
+    counts: impl Fn(&DocumentName) -> bool,
+) -> Result<Option<Vec<DocumentName>>, StorageError> {
+    let mut total = created.iter().filter(|name| counts(name)).count();
+    if total == 0 {
+        return Ok(Some(Vec::new()));
+    }
     let prefix = keys::documents();
-    let (mut others, mut deleted, mut after) = (0, Vec::new(), None);
+    let (mut deleted, mut after) = (Vec::new(), None);
     while let Some((key, row)) = state.first_after(&prefix, after.as_deref())? {
         let name: DocumentName = keys::name_of_version(&key, prefix.len())?;
         after = Some(keys::after_versions(&prefix, name.as_str()));
-        if created.contains(&name) {
+        if created.contains(&name) || !counts(&name) {
             continue;
         }
-        others += 1;
+        total += 1;
         if is_deleted(&row)? {
             deleted.push((keys::revision_of_version(&key)?, name));
         }
     }
-    let excess = (others + created.len()).saturating_sub(DOCUMENTS_MAX);
-    if excess > deleted.len() {
-        return Ok(false);
-    }
     deleted.sort();
-    for (_, name) in &deleted[..excess] {
-        forget_versions(state, name, 0)?;
-    }
-    Ok(true)
+    let oldest = deleted.get(..total.saturating_sub(limit));
+    Ok(oldest.map(|oldest| oldest.iter().map(|(_, name)| name.clone()).collect()))
 }
 
 /// Forgets all but the newest `kept` versions of a document.

@@ -31,6 +31,7 @@ mod tests;
 use flotilla_storage::StorageError;
 
 pub(crate) use documents::load_rules;
+pub use documents::{BLOCKS_MAX, DOCUMENTS_MAX};
 pub(crate) use layout::Layout;
 pub(crate) use reader::Reader;
 pub(crate) use requests::WINDOW as REQUESTS_WINDOW;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_storage::{Algorithm, Digest, Keyspace, StorageError};
 use uuid::Uuid;
 
-use super::documents::{DOCUMENTS_MAX, VERSIONS_MAX};
+use super::documents::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 use super::journal::{CHANGES, REQUESTS, envelopes};
 use super::{Layout, Reader, Requests, State, apply, keys};
 use crate::answer::{Answer, Outcome, Refusal};
@@ -216,6 +216,37 @@ fn a_new_document_takes_the_room_of_the_one_that_was_deleted_first() {
         memory.one(command("document a/new - x"));
     }
     assert_eq!(versions(&memory, "a/new"), VERSIONS_MAX);
+}
+
+#[test]
+fn from_level_6_on_blocks_and_other_documents_do_not_take_each_others_room() {
+    let mut memory = Memory::default();
+    let mut play = |line: &str| memory.one(command(line)).result;
+    let some = |kind, count: usize| (1..count).map(|number| format!(" {kind}/d{number}=x")).collect::<String>();
+    let documents_full = Err(Refusal::DocumentsFull { limit: DOCUMENTS_MAX as u32 });
+    let blocks_full = Err(Refusal::BlocksFull { limit: BLOCKS_MAX as u32 });
+    for (line, expected) in [
+        ("level 5", Ok(Outcome::Done)),
+        (&format!("documents - block/first=x{}", some("robot", DOCUMENTS_MAX)), Ok(Outcome::Done)),
+        ("block second m", documents_full.clone()),
+        ("document robot/last - x", documents_full.clone()),
+        ("level 6", Ok(Outcome::Done)),
+        ("document robot/last - x", Ok(Outcome::Done)),
+        ("document robot/more - x", documents_full.clone()),
+        (&format!("documents -{}", some("block", BLOCKS_MAX)), Ok(Outcome::Done)),
+        ("block second m", blocks_full.clone()),
+        ("block first -", Ok(Outcome::Done)),
+        ("document robot/more - x", documents_full),
+        ("block second m", Ok(Outcome::Done)),
+        ("document robot/last -", Ok(Outcome::Done)),
+        ("documents - robot/more=x block/third=x", blocks_full),
+    ] {
+        assert_eq!(play(line), expected, "{line:.40}");
+    }
+    let versions = |name: &str| {
+        memory.scan(&keys::document(&name.parse().expect("a name")), None, usize::MAX).expect("in memory").len()
+    };
+    assert_eq!(["block/first", "robot/last"].map(versions), [0, 2], "a refused change forgets nothing");
 }
 
 #[test]
