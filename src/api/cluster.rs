@@ -83,7 +83,14 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
     (status.last_change, status.growing) = blocking_http(move || {
         let registry = consensus.registry();
         let enough = GROWTH_MIN.max(registry.total_size()?.bytes / GROWTH_PART);
-        let (mut most, _) = first_by(registry, consensus.now_ms(), None, GROWING_MAX, |_| true, Sort::Growth)?;
+        let (mut most, _) = first_by(
+            |after, count| registry.repository_sizes(after, count),
+            consensus.now_ms(),
+            None,
+            GROWING_MAX,
+            |_| true,
+            Sort::Growth,
+        )?;
         most.retain(|one| u64::try_from(one.growth_bytes).is_ok_and(|growth| growth >= enough));
         Ok::<_, StorageError>((rfc3339(registry.last_change_ms()?), most))
     })

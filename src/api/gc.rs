@@ -1,6 +1,6 @@
 //! The HTTP API for garbage collection: shows what is unused and when it will be deleted, and starts a collection.
 
-use actix_web::{HttpResponse, get, post, web};
+use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{Candidate, FormerManifest, Holding};
 use flotilla_storage::{Digest, StorageError};
@@ -11,6 +11,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
+use crate::http::view::View;
 use crate::node::Node;
 use crate::timestamp::rfc3339;
 use crate::upkeep::CollectError;
@@ -140,9 +141,9 @@ fn kept(former: &FormerManifest, rules: &Rules) -> Unused {
 /// Lists unused data, and when it will be deleted.
 #[utoipa::path(responses((status = 200, body = GcPlan, description = "The unused data")))]
 #[get("/api/v1/gc/plan")]
-async fn plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
-    let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let (registry, revision) = (View::of(&request)?.everything()?, node.consensus.applied_index());
     let rules = node.consensus.rules();
     let grace_ms = rules.garbage_grace_ms();
     let plan = blocking_http(move || {
@@ -201,10 +202,14 @@ async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     )
 )]
 #[get("/api/v1/gc/blobs/{digest}")]
-async fn explain(node: web::Data<Node>, digest: web::Path<String>) -> Result<HttpResponse, HttpError> {
+async fn explain(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    digest: web::Path<String>,
+) -> Result<HttpResponse, HttpError> {
     let digest: Digest = digest.parse()?;
     let freshness = node.catch_up().await?;
-    let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let (registry, revision) = (View::of(&request)?.everything()?, node.consensus.applied_index());
     let found = blocking_http(move || registry.whereabouts(&digest, PLACES_MAX)).await?;
     let unknown = || {
         let message = format!("{digest} is not in any repository");

@@ -1,7 +1,5 @@
 //! Lists all images at one revision, for exports.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
@@ -10,17 +8,16 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{DocumentName, ManifestRecord, Registry, RepositoryName, Tag};
+use flotilla_raft::{ManifestRecord, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::access::Client;
-use crate::documents::access::Permission;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::{client, query};
+use crate::http::request::query;
 use crate::http::revision::answer;
+use crate::http::view::{Repository, View, VisibleBlocks};
 use crate::node::Node;
 use crate::oci::extract::encoded;
 use crate::oci::{manifests, past};
@@ -36,9 +33,6 @@ const PAGE_BYTES: u64 = 1 << 20;
 /// How many manifests are read at a time.
 const MANIFESTS_MAX: usize = 50;
 
-/// How many repositories are read at a time.
-const REPOSITORIES_MAX: usize = 1000;
-
 /// A page of the images of all repositories at one revision.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Images {
@@ -46,7 +40,8 @@ pub(crate) struct Images {
     pub(crate) revision: u64,
     pub(crate) tags: Vec<TagOfImage>,
     pub(crate) manifests: Vec<ImageManifest>,
-    /// The documents that block manifests on this page now.
+    /// The documents that block manifests on this page now. Without the permission `audit`, they name only what the client
+    /// may pull.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) blocks: Vec<String>,
 }
@@ -143,7 +138,7 @@ impl Display for Position {
 
 /// A manifest whose content has not been read yet, and the blobs that it names with their sizes in bytes.
 struct FoundManifest {
-    repository: RepositoryName,
+    repository: Repository,
     digest: Digest,
     record: ManifestRecord,
     blobs: Vec<(Digest, u64)>,
@@ -155,7 +150,7 @@ struct Rows {
     tags: Vec<TagOfImage>,
     manifests: Vec<FoundManifest>,
     /// The texts of their blocks.
-    blocks: BTreeMap<DocumentName, String>,
+    blocks: Vec<String>,
     /// Where the next page begins; `None` on the last one.
     next: Option<Position>,
 }
@@ -186,16 +181,12 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     let only_tags = query(&request, "manifests").is_some_and(|wanted| wanted == "false");
     let freshness = node.catch_up().await?;
     let revision = past::revision(&node.oci, &request).await?.unwrap_or(node.consensus.applied_index());
-    let (registry, client) = (node.consensus.registry().clone(), client(&request)?);
-    let rows = blocking_http(move || read(&registry, revision, after, &wanted, only_tags, &client)).await?;
+    let view = View::of(&request)?;
+    let rows = blocking_http(move || read(&view, revision, after, &wanted, only_tags)).await?;
     past::still_kept(&node.oci, revision)?;
 
-    let mut images = Images {
-        revision,
-        tags: rows.tags,
-        manifests: Vec::with_capacity(rows.manifests.len()),
-        blocks: rows.blocks.into_values().collect(),
-    };
+    let mut images =
+        Images { revision, tags: rows.tags, manifests: Vec::with_capacity(rows.manifests.len()), blocks: rows.blocks };
     for FoundManifest { repository, digest, record, blobs } in rows.manifests {
         let content = match manifests::bytes(&node.oci, &digest, &record).await {
             Ok(bytes) => Some(STANDARD.encode(bytes)),
@@ -205,6 +196,7 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
         };
         let blobs = blobs.into_iter().map(|(digest, bytes)| SizedBlob { digest, bytes }).collect();
         let (media_type, bytes) = (record.media_type, record.size);
+        let repository = repository.name().clone();
         images.manifests.push(ImageManifest { repository, digest, media_type, bytes, content, blobs });
     }
     let mut response = answer(revision, freshness);
@@ -220,27 +212,41 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
 
 /// Reads the state for one page.
 fn read(
-    registry: &Registry,
+    view: &View,
     revision: u64,
-    mut position: Option<Position>,
+    after: Option<Position>,
     wanted: &GlobMatcher,
     only_tags: bool,
-    client: &Client,
 ) -> Result<Rows, StorageError> {
+    let is_wanted = |name: &RepositoryName| wanted.is_match(name.as_str());
+    let first_after = |name: Option<&RepositoryName>| {
+        Ok::<_, StorageError>(view.next_repository(name, is_wanted)?.map(|next| (next, Within::Tags(None))))
+    };
+    let mut position = match &after {
+        Some(Position { repository, within }) => match view.repository(repository.clone()) {
+            Some(visible) if is_wanted(repository) => Some((visible, within.clone())),
+            _ => first_after(Some(repository))?,
+        },
+        None => first_after(None)?,
+    };
     let mut rows = Rows::default();
+    let mut blocks = VisibleBlocks::new(view);
     // Entries that did not exist at the revision count as well, so that no page takes long.
     let (mut room, mut bytes) = (ROWS_MAX, 0);
-    while room > 0 && bytes < PAGE_BYTES {
-        let (repository, within) = match position {
-            Some(Position { repository, within: Within::Tags(after) }) => {
-                let tags = registry.tags_at(&repository, revision, after.as_ref(), room)?;
+    while room > 0
+        && bytes < PAGE_BYTES
+        && let Some((repository, within)) = position.take()
+    {
+        position = match within {
+            Within::Tags(after) => {
+                let tags = repository.tags_at(revision, after.as_ref(), room)?;
                 let last = tags.last().map(|(tag, _)| tag.clone()).filter(|_| tags.len() == room);
                 room -= tags.len();
                 for (tag, digest) in tags {
                     let Some(digest) = digest else { continue };
-                    let (moved, pushed_ms) = last_push(registry, &repository, &tag, revision)?;
+                    let (moved, pushed_ms) = last_push(&repository, &tag, revision)?;
                     rows.tags.push(TagOfImage {
-                        repository: repository.clone(),
+                        repository: repository.name().clone(),
                         tag,
                         digest,
                         revision: moved,
@@ -248,78 +254,42 @@ fn read(
                     });
                 }
                 let rest = if only_tags { Within::End } else { Within::Manifests(None) };
-                (repository, last.map_or(rest, |last| Within::Tags(Some(last))))
+                Some((repository, last.map_or(rest, |last| Within::Tags(Some(last)))))
             }
-            Some(Position { repository, within: Within::Manifests(after) }) => {
+            Within::Manifests(after) => {
                 let limit = room.min(MANIFESTS_MAX);
-                let manifests = registry.manifests_at(&repository, revision, after.as_ref(), limit)?;
+                let manifests = repository.manifests_at(revision, after.as_ref(), limit)?;
                 let last = manifests.last().map(|(digest, _)| *digest).filter(|_| manifests.len() == limit);
                 room -= manifests.len();
                 let mut within = last.map_or(Within::End, |last| Within::Manifests(Some(last)));
                 for (digest, record) in manifests {
                     let Some(record) = record else { continue };
-                    let blobs = registry.blobs_of(&repository, &record)?;
-                    bytes += record.size;
-                    for block in registry.blocks_of(&digest)? {
-                        if let Entry::Vacant(new) = rows.blocks.entry(block)
-                            && let Some(text) =
-                                registry.document_at(new.key(), u64::MAX)?.and_then(|(_, version)| version.text)
-                        {
-                            bytes += new.insert(text).len() as u64;
-                        }
-                    }
+                    let blobs = repository.blobs_of(&record)?;
+                    bytes += record.size + blocks.add(&repository, digest)?;
                     rows.manifests.push(FoundManifest { repository: repository.clone(), digest, record, blobs });
                     if bytes >= PAGE_BYTES {
                         within = Within::Manifests(Some(digest));
                         break;
                     }
                 }
-                (repository, within)
+                Some((repository, within))
             }
-            ended => match next_repository(registry, ended.map(|ended| ended.repository), wanted, client)? {
-                Some(next) => (next, Within::Tags(None)),
-                None => return Ok(rows),
-            },
+            Within::End => first_after(Some(repository.name()))?,
         };
-        position = Some(Position { repository, within });
     }
-    rows.next = position;
+    rows.blocks = blocks.into_texts();
+    rows.next = position.map(|(repository, within)| Position { repository: repository.name().clone(), within });
     Ok(rows)
 }
 
 /// When a tag had last moved at a revision, and when it was last pushed, in milliseconds since the Unix epoch.
-fn last_push(
-    registry: &Registry,
-    repository: &RepositoryName,
-    tag: &Tag,
-    revision: u64,
-) -> Result<(u64, u64), StorageError> {
+fn last_push(repository: &Repository, tag: &Tag, revision: u64) -> Result<(u64, u64), StorageError> {
     // Pushing the same image again is not part of the history.
-    if let Some(current) = registry.tag(repository, tag)?.filter(|current| current.revision <= revision) {
+    if let Some(current) = repository.tag(tag)?.filter(|current| current.revision <= revision) {
         return Ok((current.revision, current.time_ms));
     }
-    let then = registry.tag_at(repository, tag, revision)?;
+    let then = repository.tag_at(tag, revision)?;
     Ok(then.map_or((0, 0), |(moved, version)| (moved, version.time_ms)))
-}
-
-/// The first repository after `after` that matches the pattern and that the client may pull.
-fn next_repository(
-    registry: &Registry,
-    after: Option<RepositoryName>,
-    wanted: &GlobMatcher,
-    client: &Client,
-) -> Result<Option<RepositoryName>, StorageError> {
-    let (mut after, mut limit) = (after, 1);
-    loop {
-        let names = registry.repositories(after.as_ref().map(RepositoryName::as_str), limit)?;
-        let Some(last) = names.last().cloned() else { return Ok(None) };
-        let fits = |name: &RepositoryName| wanted.is_match(name.as_str()) && client.may(Permission::Pull, Some(name));
-        if let Some(found) = names.into_iter().find(fits) {
-            return Ok(Some(found));
-        }
-        // If the next one does not match, many others may not match either.
-        (after, limit) = (Some(last), REPOSITORIES_MAX);
-    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::query;
 use crate::http::revision::at_revision;
+use crate::http::view::{Repository, View};
 use crate::node::Node;
 use crate::timestamp::rfc3339;
 
@@ -145,12 +146,13 @@ fn sized(repository: RepositoryName, size: &RepositorySize, today: u64) -> Sized
     SizedRepository { repository: repository.into(), bytes, shared_bytes, growth_bytes, pushed }
 }
 
-/// The `limit` first wanted repositories in this order, and the number of all of them.
+/// The `limit` first wanted repositories in this order, and the number of all of them. `sizes` reads a number of
+/// repositories after a name.
 ///
 /// # Errors
 /// Damaged data.
 pub(crate) fn first_by(
-    registry: &Registry,
+    sizes: impl Fn(Option<&RepositoryName>, usize) -> Result<Vec<(RepositoryName, RepositorySize)>, StorageError>,
     now_ms: u64,
     mut after: Option<RepositoryName>,
     limit: usize,
@@ -159,7 +161,7 @@ pub(crate) fn first_by(
 ) -> Result<(Vec<SizedRepository>, u64), StorageError> {
     let (mut found, mut total) = (BinaryHeap::new(), 0);
     loop {
-        let page = registry.repository_sizes(after.as_ref(), PAGE)?;
+        let page = sizes(after.as_ref(), PAGE)?;
         after = page.last().map(|(repository, _)| repository.clone());
         for (repository, size) in page.into_iter().filter(|(repository, _)| is_wanted(repository)) {
             let one = sized(repository, &size, now_ms / DAY_MS);
@@ -189,12 +191,13 @@ async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Resul
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
     let freshness = node.catch_up().await?;
     let (consensus, revision) = (node.consensus.clone(), node.consensus.applied_index());
+    let registry = View::of(&request)?.everything()?;
     let list = blocking_http(move || {
-        let registry = consensus.registry();
-        let (repositories, total) = first_by(registry, consensus.now_ms(), after, LIST_MAX, |_| true, sort)?;
+        let sizes = |after: Option<&RepositoryName>, count| registry.repository_sizes(after, count);
+        let (repositories, total) = first_by(sizes, consensus.now_ms(), after, LIST_MAX, |_| true, sort)?;
         let TotalSize { bytes, shared_bytes } = registry.total_size()?;
         let is_complete = registry.is_measured()?;
-        let quotas = QuotaUse::of(registry, consensus.rules().all_quotas())?;
+        let quotas = QuotaUse::of(&registry, consensus.rules().all_quotas())?;
         Ok::<_, StorageError>(Repositories { repositories, total, bytes, shared_bytes, is_complete, quotas })
     });
     Ok(at_revision(revision, freshness, &list.await?))
@@ -219,9 +222,10 @@ pub(crate) struct RepositoryDeleted {
     )
 )]
 #[delete("/api/v1/repositories/{repository:.+}")]
-async fn delete_repository(node: web::Data<Node>, path: web::Path<String>) -> Result<HttpResponse, HttpError> {
-    let repository: RepositoryName = path.into_inner().parse()?;
+async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let repository = Repository::of(&request)?;
     node.oci.check_deletable(&repository, None).await?;
+    let repository = repository.name().clone();
     super::require_level(&node, Command::DeleteRepository { repository: repository.clone() }.level()).await?;
     let answer = node.upkeep.delete_repository(repository).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;

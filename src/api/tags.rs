@@ -3,7 +3,7 @@
 use actix_web::http::header::LINK;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{Command, RepositoryName, Tag, TagChange};
+use flotilla_raft::{Command, Tag, TagChange};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -15,6 +15,7 @@ use crate::http::freshness::Freshness;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
+use crate::http::view::Repository;
 use crate::node::Node;
 use crate::oci::{condition, manifests, past};
 use crate::timestamp::rfc3339;
@@ -63,17 +64,16 @@ pub(super) async fn tag_history(
     request: HttpRequest,
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
-    let (repository, tag) = parsed(path)?;
+    let (repository, tag) = parsed(&request, path)?;
     let refused = |_| HttpError::bad_request(Code::Unsupported, "before must be a revision");
     let before = query(&request, "before").map(|text| text.parse().map_err(refused)).transpose()?;
 
     let is_anonymous = client(&request)?.is_anonymous();
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
-    let registry = node.consensus.registry().clone();
-    let (name, wanted) = (repository.clone(), tag.clone());
+    let (read, wanted) = (repository.clone(), tag.clone());
     // Read one more than the limit, to find out whether there are more.
-    let mut versions = blocking_http(move || registry.tag_history(&name, &wanted, before, PAGE_MAX + 1)).await?;
+    let mut versions = blocking_http(move || read.tag_history(&wanted, before, PAGE_MAX + 1)).await?;
     if versions.is_empty() && before.is_none() {
         let message = format!("tag {repository}:{tag} does not exist");
         return Err(freshness.missing(HttpError::not_found(Code::ManifestUnknown, message)));
@@ -138,10 +138,10 @@ pub(super) async fn roll_back_tag(
     path: web::Path<(String, String)>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (repository, tag) = parsed(path)?;
+    let (repository, tag) = parsed(&request, path)?;
     let also = vec![format!("{repository}:{tag}")];
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
-    node.fetcher.check_push(&repository)?;
+    node.fetcher.check_push(repository.name())?;
     let condition = condition::of(&request)?;
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
@@ -151,12 +151,12 @@ pub(super) async fn roll_back_tag(
     let then = past::tag_at(&node.oci, &repository, &tag, revision).await?;
     let (_, digest) = then.ok_or_else(|| past::tag_did_not_exist(&repository, &tag, revision))?;
     manifests::restore(&node.oci, &repository, &digest).await?;
-    let change = TagChange { repository, tag, digest: Some(digest), condition };
+    let change = TagChange { repository: repository.name().clone(), tag, digest: Some(digest), condition };
     let revision = propose(&node, Command::MoveTags(vec![change])).await?;
     Ok(at_revision(revision, Freshness::Current, &RolledBack { revision, digest: digest.to_string() }))
 }
 
-fn parsed(path: web::Path<(String, String)>) -> Result<(RepositoryName, Tag), HttpError> {
-    let (repository, tag) = path.into_inner();
-    Ok((repository.parse()?, tag.parse()?))
+fn parsed(request: &HttpRequest, path: web::Path<(String, String)>) -> Result<(Repository, Tag), HttpError> {
+    let (_, tag) = path.into_inner();
+    Ok((Repository::of(request)?, tag.parse()?))
 }

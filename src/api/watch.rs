@@ -1,28 +1,26 @@
 //! `GET /api/v1/watch`: reports every change once and in order, from any revision that is kept, as server-sent events
 //! or by long polling.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, WWW_AUTHENTICATE};
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use bytes::{Bytes, BytesMut};
-use flotilla_raft::{Place, RepositoryName};
+use flotilla_raft::Place;
 use futures::{Stream, stream};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 use utoipa::ToSchema;
 
-use crate::access::Client;
-use crate::documents::access::Permission;
 use crate::feed::BATCH_MAX;
-use crate::feed::event::{Event, Message};
+use crate::feed::event::{Event, Message, MessageContent};
 use crate::feed::subscribers::{RepositoryFilter, Subscription};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::decimal;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::PAGE_CHALLENGE;
-use crate::http::request::{client, header, query};
+use crate::http::request::{header, query};
+use crate::http::view::View;
 use crate::node::Node;
 use crate::oci::past;
 
@@ -62,9 +60,9 @@ struct Events {
 )]
 #[get("/api/v1/watch")]
 pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let client = client(&request)?;
+    let view = View::of(&request)?;
     // They may have a token, but events say who pushed.
-    if client.is_anonymous() {
+    if view.client().is_anonymous() {
         return Err(HttpError::unauthorized("log in to watch changes").header(WWW_AUTHENTICATE, PAGE_CHALLENGE));
     }
     let pattern = query(&request, "repository");
@@ -92,7 +90,7 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
         }
     };
     check_kept(&node, place)?;
-    let watcher = Watcher { node, client, subscription, place, is_behind: true };
+    let watcher = Watcher { node, view, subscription, place, is_behind: true };
     match wait {
         Some(wait) => watcher.poll(wait).await,
         None => Ok(HttpResponse::Ok()
@@ -104,7 +102,7 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
 }
 
 fn check_kept(node: &Node, place: Place) -> Result<(), HttpError> {
-    let oldest = node.consensus.registry().history_floor()?;
+    let oldest = node.oci.oldest_revision()?;
     if is_kept(place, oldest) { Ok(()) } else { Err(past::forgotten(place.revision, oldest)) }
 }
 
@@ -132,8 +130,7 @@ fn seconds(text: &str) -> Result<Duration, HttpError> {
 
 struct Watcher {
     node: web::Data<Node>,
-    /// Only changes in repositories that it may pull are sent.
-    client: Arc<Client>,
+    view: View,
     subscription: Subscription,
     /// All events up to this place have been sent.
     place: Place,
@@ -171,7 +168,7 @@ impl Watcher {
         let mut events = Vec::new();
         let told = self.next(Instant::now() + wait, |message| events.push(message.event.clone())).await;
         // If only its permissions changed, the next poll identifies the client again.
-        if told == Next::End && self.client.is_current(self.node.guard.access()) {
+        if told == Next::End && self.view.client().is_current(self.node.guard.access()) {
             check_kept(&self.node, self.place)?;
             return Err(HttpError::unavailable("this node is stopping"));
         }
@@ -182,10 +179,10 @@ impl Watcher {
     }
 
     /// Passes the next events to `tell`, and waits for them if there are none yet.
-    async fn next(&mut self, deadline: Instant, mut publish: impl FnMut(&Message)) -> Next {
+    async fn next(&mut self, deadline: Instant, mut publish: impl FnMut(&MessageContent)) -> Next {
         loop {
             // The client may no longer see the same repositories. It has to identify itself again.
-            if !self.client.is_current(self.node.guard.access()) {
+            if !self.view.client().is_current(self.node.guard.access()) {
                 return Next::End;
             }
             let told = match self.is_behind {
@@ -200,29 +197,27 @@ impl Watcher {
         }
     }
 
-    fn may_see(&self, repository: &RepositoryName) -> bool {
-        self.client.may(Permission::Pull, Some(repository))
-    }
-
     /// Passes events from the state to `tell`. Returns how many.
-    async fn read_state(&mut self, publish: &mut impl FnMut(&Message)) -> Result<usize, Next> {
+    async fn read_state(&mut self, publish: &mut impl FnMut(&MessageContent)) -> Result<usize, Next> {
         if self.node.feed.stop().is_cancelled() {
             return Err(Next::End);
         }
-        let (registry, after) = (self.node.consensus.registry().clone(), self.place);
-        let Ok(Ok(changes)) = web::block(move || registry.changes(after, BATCH_MAX)).await else {
+        let (view, after) = (self.view.clone(), self.place);
+        let Ok(Ok(batch)) = web::block(move || view.changes(after, BATCH_MAX)).await else {
             return Err(Next::End);
         };
         // Checked after reading, because changes may have been deleted in the meantime.
-        if check_kept(&self.node, self.place).is_err() || !self.client.is_current(self.node.guard.access()) {
+        if check_kept(&self.node, self.place).is_err() || !self.view.client().is_current(self.node.guard.access()) {
             return Err(Next::End);
         }
-        self.is_behind = changes.len() == BATCH_MAX;
+        self.is_behind = batch.is_full;
+        self.place = batch.end.unwrap_or(self.place);
         let mut told = 0;
-        for (place, change) in changes {
-            self.place = place;
-            if self.subscription.wanted.is_match(&change.repository) && self.may_see(&change.repository) {
-                publish(&Message::new(place, change));
+        for (place, change) in batch.changes {
+            if self.subscription.wanted.is_match(&change.repository)
+                && let Some(content) = Message::new(place, change).seen_by(&self.view)
+            {
+                publish(content);
                 told += 1;
             }
         }
@@ -230,7 +225,7 @@ impl Watcher {
     }
 
     /// Passes events from the feed to `tell`. Returns how many.
-    async fn hear(&mut self, deadline: Instant, publish: &mut impl FnMut(&Message)) -> Result<usize, Next> {
+    async fn hear(&mut self, deadline: Instant, publish: &mut impl FnMut(&MessageContent)) -> Result<usize, Next> {
         let passed = self.node.feed.place();
         let mut events = Vec::new();
         tokio::select! {
@@ -243,7 +238,7 @@ impl Watcher {
                 return Err(Next::Nothing);
             }
         }
-        if !self.client.is_current(self.node.guard.access()) {
+        if !self.view.client().is_current(self.node.guard.access()) {
             return Err(Next::End);
         }
         if events.is_empty() {
@@ -257,8 +252,8 @@ impl Watcher {
         for event in events {
             if event.place > self.place {
                 self.place = event.place;
-                if self.may_see(&event.repository) {
-                    publish(&event);
+                if let Some(content) = event.seen_by(&self.view) {
+                    publish(content);
                     told += 1;
                 }
             }

@@ -5,6 +5,7 @@ use flotilla_raft::{Change, Changed, Place, RepositoryName};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::http::view::View;
 use crate::timestamp::rfc3339;
 
 /// A change of a tag or manifest.
@@ -40,6 +41,11 @@ pub(crate) struct EventData {
 pub(crate) struct Message {
     pub(crate) place: Place,
     pub(crate) repository: RepositoryName,
+    content: MessageContent,
+}
+
+/// What a message says.
+pub(crate) struct MessageContent {
     pub(crate) event: Event,
     /// As a server-sent event.
     pub(crate) text: Bytes,
@@ -64,12 +70,13 @@ impl Message {
         };
         let json = serde_json::to_string(&data).expect("text and numbers are always JSON");
         let text = format!("id: {place}\nevent: {event}\ndata: {json}\n\n").into();
-        Self {
-            place,
-            repository: change.repository,
-            event: Event { id: place.to_string(), event: event.to_owned(), data },
-            text,
-        }
+        let event = Event { id: place.to_string(), event: event.to_owned(), data };
+        Self { place, repository: change.repository, content: MessageContent { event, text } }
+    }
+
+    /// What it says; `None` if the client may not pull from its repository.
+    pub(crate) fn seen_by(&self, view: &View) -> Option<&MessageContent> {
+        view.sees(&self.repository).then_some(&self.content)
     }
 }
 
@@ -89,7 +96,7 @@ mod tests {
             time_ms: 1000,
         };
         let message = Message::new(Place { revision: 7, number: 2 }, change);
-        let text = String::from_utf8(message.text.to_vec()).unwrap();
+        let text = String::from_utf8(message.content.text.to_vec()).unwrap();
         assert!(text.starts_with("id: 7.2\nevent: tag.put\ndata: {") && text.ends_with("}\n\n"));
         assert_eq!(text.lines().filter(|line| !line.is_empty()).count(), 3, "nothing in it makes a line of its own");
         assert!(text.contains(r#""previous":null,"actor":"eve\nid: 9","time":"1970-01-01T00:00:01.000Z""#), "{text}");

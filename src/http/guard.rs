@@ -52,9 +52,15 @@ pub(crate) const FLOTILLA_ACTOR: &str = "flotilla-actor";
 pub(crate) const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"Flotilla\", charset=\"UTF-8\"");
 
 /// The permission that a request needs.
+#[derive(Clone)]
 struct Needed {
     permission: Permission,
     repository: Option<RepositoryName>,
+}
+
+/// The repository in the path of a request, if the client has the permission for it that the route needs.
+pub(super) fn checked_repository(request: &HttpRequest) -> Option<RepositoryName> {
+    request.extensions().get::<Needed>()?.repository.clone()
 }
 
 /// Checks again that the client may send this request, because its body took a while to arrive. A user that was deleted
@@ -75,7 +81,7 @@ pub(super) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> 
     }
     let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let client = guard.access.identify(authorization, connection.address).await?;
-    let needed = request.extensions_mut().remove::<Needed>();
+    let needed = request.extensions().get::<Needed>().cloned();
     if let Some(Needed { permission, repository }) = needed {
         let reason = match client.reason(permission, repository.as_ref()) {
             None => guard.access.role(&client.identity, permission, repository.as_ref()).await?,
@@ -125,6 +131,10 @@ impl Guard {
             mirror,
             metrics,
         }
+    }
+
+    pub(super) fn consensus(&self) -> &Consensus {
+        &self.consensus
     }
 
     /// Identifies clients.

@@ -16,6 +16,7 @@ pub(crate) mod request;
 pub(crate) mod request_id;
 pub(crate) mod revision;
 pub(crate) mod route;
+pub(crate) mod view;
 
 use actix_web::http::header::{HeaderName, HeaderValue};
 

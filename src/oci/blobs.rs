@@ -11,11 +11,11 @@ use uuid::Uuid;
 
 use super::content::{self, Content};
 use super::{DOCKER_CONTENT_DIGEST, Oci};
-use crate::documents::access::Permission;
 use crate::http::FLOTILLA_REVISION;
 use crate::http::error::HttpError;
 use crate::http::record::HandlerNotes;
-use crate::http::request::{client, query};
+use crate::http::request::query;
+use crate::http::view::{Repository, View};
 use crate::http::{checked, decimal};
 
 /// The most touches that may run in the background. Beyond that, a later `HEAD` of the same blob has to do it.
@@ -25,11 +25,11 @@ static TOUCHES: Semaphore = Semaphore::const_new(64);
 pub(crate) async fn get(
     oci: &Oci,
     request: &HttpRequest,
-    repository: &RepositoryName,
+    repository: &Repository,
     digest: &str,
 ) -> Result<HttpResponse, HttpError> {
     let digest: Digest = digest.parse()?;
-    let link = oci.find(|| link(oci, repository, &digest)).await?;
+    let link = oci.find(|| Ok(repository.link(&digest)?)).await?;
     let unknown = || HttpError::blob_unknown(&digest).revision(oci.consensus.applied_index());
     let link = link.ok_or_else(unknown)?;
     // Clients only upload blobs that they do not find. This one may be lost, and another push brings it back.
@@ -39,7 +39,7 @@ pub(crate) async fn get(
     // The response need not wait for the log, because apply checks again: if the blob is collected before the touch is
     // applied, the manifest that names it is refused (invariant I22).
     if request.method() == Method::HEAD
-        && let Some(touch) = touch(oci, repository, &digest, &link)
+        && let Some(touch) = touch(oci, repository.name(), &digest, &link)
         && let Ok(turn) = TOUCHES.try_acquire()
     {
         tokio::spawn(actor::on_behalf_of(actor::current(), async move {
@@ -55,8 +55,8 @@ pub(crate) async fn get(
 }
 
 /// `DELETE /v2/<name>/blobs/<digest>`: the blob stays in other repositories.
-pub(crate) async fn delete(oci: &Oci, repository: RepositoryName, digest: &str) -> Result<HttpResponse, HttpError> {
-    oci.remove(Command::UnlinkBlob { repository, digest: digest.parse()? }).await
+pub(crate) async fn delete(oci: &Oci, repository: &Repository, digest: &str) -> Result<HttpResponse, HttpError> {
+    oci.remove(repository, Command::UnlinkBlob { repository: repository.name().clone(), digest: digest.parse()? }).await
 }
 
 /// The `mount` of `POST /v2/<name>/blobs/uploads/?mount=<digest>[&from=<name>]`; `None` if the client has to upload the
@@ -66,8 +66,9 @@ pub(crate) async fn delete(oci: &Oci, repository: RepositoryName, digest: &str) 
 pub(crate) async fn mount(
     oci: &Oci,
     request: &HttpRequest,
-    repository: &RepositoryName,
+    target: &Repository,
 ) -> Result<Option<HttpResponse>, HttpError> {
+    let repository = target.name();
     let Some(digest) = query(request, "mount").and_then(|digest| digest.parse::<Digest>().ok()) else {
         return Ok(None);
     };
@@ -78,20 +79,20 @@ pub(crate) async fn mount(
     };
     let also = from.iter().map(ToString::to_string).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
-    let client = client(request)?;
+    let view = View::of(request)?;
     // If all copies are lost, an upload brings the blob back.
     if !oci.blobs.is_available(&digest).await? {
         return Ok(None);
     }
-    if let Some(held) = link(oci, repository, &digest)? {
+    if let Some(held) = target.link(&digest)? {
         if let Some(touch) = touch(oci, repository, &digest, &held) {
             touch.await;
         }
         return Ok(Some(mounted(repository, &digest, held.revision)));
     }
     // Otherwise, anyone could get a blob of any repository by its digest (C16).
-    let may_pull = from.as_ref().is_some_and(|from| client.may(Permission::Pull, Some(from)));
-    if !may_pull && !client.is_unrestricted() {
+    let source = from.clone().and_then(|from| view.repository(from));
+    if source.is_none() && !view.client().is_unrestricted() {
         return Ok(None);
     }
     // An upload makes the missing copies.
@@ -99,17 +100,17 @@ pub(crate) async fn mount(
         return Ok(None);
     }
     // Checked before proposing, because most attempts fail and each would add an entry to the log.
-    if !may_be_mounted(oci, from.as_ref(), &digest)? {
+    let mut size = size_at_source(&view, source.as_ref(), &digest)?;
+    if size.is_none() {
         match oci.consensus.read_barrier().await {
-            Ok(()) if may_be_mounted(oci, from.as_ref(), &digest)? => {}
+            Ok(()) => size = size_at_source(&view, source.as_ref(), &digest)?,
             // Without a quorum, the upload reports the error.
-            Ok(()) | Err(ReadError::NoQuorum) => return Ok(None),
+            Err(ReadError::NoQuorum) => {}
             Err(error @ ReadError::Stopped) => return Err(error.into()),
         }
     }
-    let registry = oci.consensus.registry();
-    let size = registry.file_blob(&digest)?.or(registry.body(&digest)?.map(|body| body.len() as u64));
-    oci.blobs.make_room(repository, &digest, size.unwrap_or_default()).await?;
+    let Some(size) = size else { return Ok(None) };
+    oci.blobs.make_room(repository, &digest, size).await?;
     let answer = oci
         .consensus
         .propose(Uuid::new_v4(), Command::MountBlob { repository: repository.clone(), from, digest })
@@ -143,15 +144,16 @@ fn touch(
     })
 }
 
-fn link(oci: &Oci, repository: &RepositoryName, digest: &Digest) -> Result<Option<LinkRecord>, HttpError> {
-    Ok(oci.consensus.registry().link(repository, digest)?)
-}
-
-fn may_be_mounted(oci: &Oci, from: Option<&RepositoryName>, digest: &Digest) -> Result<bool, HttpError> {
-    match from {
-        Some(from) => Ok(link(oci, from, digest)?.is_some()),
-        None => Ok(oci.consensus.registry().blob_exists(digest)?),
+/// The size in bytes of a blob in the repository that it is mounted from, or else in any; `None` if it is not there.
+fn size_at_source(view: &View, source: Option<&Repository>, digest: &Digest) -> Result<Option<u64>, HttpError> {
+    if let Some(source) = source {
+        return Ok(source.link(digest)?.map(|link| link.size));
     }
+    let registry = view.everything()?;
+    if !registry.blob_exists(digest)? {
+        return Ok(None);
+    }
+    Ok(registry.file_blob(digest)?.or(registry.body(digest)?.map(|body| body.len() as u64)))
 }
 
 fn mounted(repository: &RepositoryName, digest: &Digest, revision: u64) -> HttpResponse {

@@ -20,6 +20,7 @@ use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query_all;
+use crate::http::view::Repository;
 use crate::http::{checked, decimal};
 
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
@@ -41,7 +42,7 @@ const EXAMINE_INLINE_MAX: usize = 128 * 1024;
 pub(crate) async fn get(
     oci: &Oci,
     request: &HttpRequest,
-    repository: &RepositoryName,
+    repository: &Repository,
     reference: &str,
 ) -> Result<HttpResponse, HttpError> {
     // A reference that cannot be a tag gets the same 404 as an unknown tag.
@@ -63,14 +64,14 @@ pub(crate) async fn get(
             (found.digest, found.record)
         }
         Reference::Digest(digest) => {
-            let found = oci.find(|| Ok(oci.consensus.registry().manifest(repository, &digest)?)).await?;
+            let found = oci.find(|| Ok(repository.manifest(&digest)?)).await?;
             let record = found.ok_or_else(|| unknown(oci, reference))?;
             answer.insert_header((FLOTILLA_REVISION, decimal(record.revision)));
             (digest, record)
         }
     };
     oci.check_not_blocked(&digest)?;
-    oci.pulls.note(repository, &digest);
+    oci.pulls.note(repository.name(), &digest);
     let content =
         Content { digest, size: record.size, inline: record.inline, media_type: &record.media_type, hot: true };
     content::send(oci, request, answer, content).await
@@ -83,14 +84,13 @@ struct Tagged {
     freshness: Freshness,
 }
 
-async fn by_tag(oci: &Oci, repository: &RepositoryName, tag: &Tag) -> Result<Tagged, HttpError> {
+async fn by_tag(oci: &Oci, repository: &Repository, tag: &Tag) -> Result<Tagged, HttpError> {
     let freshness = oci.catch_up().await?;
-    let registry = oci.consensus.registry();
     // Between the two lookups, the tag may move and its old manifest may be deleted. The next attempt finds the new
     // one.
     for _ in 0..ATTEMPTS {
-        let Some(found) = registry.tag(repository, tag)? else { break };
-        if let Some(record) = registry.manifest(repository, &found.digest)? {
+        let Some(found) = repository.tag(tag)? else { break };
+        if let Some(record) = repository.manifest(&found.digest)? {
             return Ok(Tagged { digest: found.digest, record, revision: found.revision, freshness });
         }
     }
@@ -99,13 +99,12 @@ async fn by_tag(oci: &Oci, repository: &RepositoryName, tag: &Tag) -> Result<Tag
 
 /// The manifest of a tag at an earlier revision. A manifest that was deleted since is kept for as long as the revision
 /// can be read.
-async fn by_tag_at(oci: &Oci, repository: &RepositoryName, tag: &Tag, revision: u64) -> Result<Tagged, HttpError> {
+async fn by_tag_at(oci: &Oci, repository: &Repository, tag: &Tag, revision: u64) -> Result<Tagged, HttpError> {
     let absent = || past::tag_did_not_exist(repository, tag, revision).revision(revision);
     let (began, digest) = past::tag_at(oci, repository, tag, revision).await?.ok_or_else(absent)?;
-    let registry = oci.consensus.registry();
-    let record = match registry.manifest(repository, &digest)? {
+    let record = match repository.manifest(&digest)? {
         Some(record) => record,
-        None => registry.former_manifest(repository, &digest)?.ok_or_else(|| unknown(oci, digest))?.record,
+        None => repository.former_manifest(&digest)?.ok_or_else(|| unknown(oci, digest))?.record,
     };
     Ok(Tagged { digest, record, revision: began, freshness: Freshness::Current })
 }
@@ -198,28 +197,26 @@ pub(crate) async fn bytes(oci: &Oci, digest: &Digest, record: &ManifestRecord) -
 ///
 /// # Errors
 /// 404 if it is no longer kept, and those of a push.
-pub(crate) async fn restore(oci: &Oci, repository: &RepositoryName, digest: &Digest) -> Result<(), HttpError> {
-    let registry = oci.consensus.registry();
+pub(crate) async fn restore(oci: &Oci, repository: &Repository, digest: &Digest) -> Result<(), HttpError> {
     let mut missing = vec![*digest];
     while let Some(digest) = missing.last().copied() {
-        if registry.manifest(repository, &digest)?.is_some() {
+        if repository.manifest(&digest)?.is_some() {
             missing.pop();
             continue;
         }
-        let Some(record) = registry.former_manifest(repository, &digest)?.map(|former| former.record) else {
+        let Some(record) = repository.former_manifest(&digest)?.map(|former| former.record) else {
             return Err(unknown(oci, digest));
         };
         let before = missing.len();
         for child in &record.manifests {
-            let is_former = registry.manifest(repository, child)?.is_none()
-                && registry.former_manifest(repository, child)?.is_some();
+            let is_former = repository.manifest(child)?.is_none() && repository.former_manifest(child)?.is_some();
             missing.extend(is_former.then_some(*child));
         }
         if missing.len() > before {
             continue;
         }
         let bytes = bytes(oci, &digest, &record).await?;
-        store(oci, repository, None, digest, Some(record.media_type), bytes, Origin::History).await?;
+        store(oci, repository.name(), None, digest, Some(record.media_type), bytes, Origin::History).await?;
         missing.pop();
     }
     Ok(())
@@ -341,21 +338,22 @@ async fn propose(
 pub(crate) async fn delete(
     oci: &Oci,
     request: &HttpRequest,
-    repository: RepositoryName,
+    repository: &Repository,
     reference: &str,
 ) -> Result<HttpResponse, HttpError> {
     let condition = condition::of(request)?;
+    let name = repository.name().clone();
     let command = match Reference::parse(reference) {
-        Ok(Reference::Tag(tag)) => Command::DeleteTag { repository, tag, condition },
+        Ok(Reference::Tag(tag)) => Command::DeleteTag { repository: name, tag, condition },
         Ok(Reference::Digest(_)) if condition.is_some() => {
             return Err(HttpError::bad_request(Code::Unsupported, "conditions apply to tags, not to manifests"));
         }
         Ok(Reference::Digest(digest)) => {
-            oci.check_deletable(&repository, Some(digest)).await?;
-            Command::DeleteManifest { repository, digest }
+            oci.check_deletable(repository, Some(digest)).await?;
+            Command::DeleteManifest { repository: name, digest }
         }
         Err(error) if reference.contains(':') => return Err(error),
         Err(_) => return Err(unknown(oci, reference)),
     };
-    oci.remove(command).await
+    oci.remove(repository, command).await
 }

@@ -11,16 +11,16 @@ pub(crate) mod platform;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;
 mod referrers;
+mod shared_rows;
 pub(crate) mod tags;
 pub(crate) mod uploads;
 
 use std::sync::Arc;
 
-use actix_web::http::StatusCode;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
-use flotilla_raft::{Answer, Command, Consensus, Outcome, Refusal, RepositoryName, Tag};
+use flotilla_raft::{Answer, Command, Consensus, Outcome, Refusal, Tag};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -28,10 +28,11 @@ use crate::blobs::Blobs;
 use crate::config::Config;
 use crate::documents::in_force::InForce;
 use crate::http::FLOTILLA_REVISION;
-use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::memory::{Budget, Share};
 use crate::http::route::Route;
+use crate::http::view::Repository;
 use crate::http::{DOCKER_CONTENT_DIGEST, decimal};
 use crate::upkeep::Pulls;
 use crate::uploads::Uploads;
@@ -107,19 +108,6 @@ impl Oci {
         Freshness::catch_up(&self.consensus).await
     }
 
-    /// Checks that a manifest may be sent to a client.
-    ///
-    /// # Errors
-    /// 403 with the reason if it is blocked.
-    pub(crate) fn check_not_blocked(&self, digest: &Digest) -> Result<(), HttpError> {
-        let registry = self.consensus.registry();
-        let Some(name) = registry.blocked_by(digest)? else { return Ok(()) };
-        // If a block cannot be read, the refusal only lacks its reason.
-        let blocks = self.in_force.blocks(registry).unwrap_or_default();
-        let reason = blocks.all.iter().find(|block| block.name == name.name()).map_or("", |block| &block.reason);
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, format!("this image is blocked ({name}): {reason}")))
-    }
-
     /// Looks something up by digest. If local state has it, that is enough, because a removal is only acknowledged once
     /// every reachable node has applied it. If not, looks again after a read barrier.
     async fn find<T>(&self, look: impl Fn() -> Result<Option<T>, HttpError>) -> Result<Option<T>, HttpError> {
@@ -131,23 +119,18 @@ impl Oci {
     }
 
     /// Why a removal would be refused, if it would. Checked before proposing, or anyone could make the log grow.
-    fn nothing_to_remove(&self, command: &Command) -> Result<Option<Refusal>, HttpError> {
-        let registry = self.consensus.registry();
-        let (repository, is_there, refusal) = match command {
-            Command::DeleteTag { repository, tag, condition: None } => {
-                (repository, registry.tag(repository, tag)?.is_some(), Refusal::TagUnknown)
+    fn nothing_to_remove(repository: &Repository, command: &Command) -> Result<Option<Refusal>, HttpError> {
+        let (is_there, refusal) = match command {
+            Command::DeleteTag { tag, condition: None, .. } => (repository.tag(tag)?.is_some(), Refusal::TagUnknown),
+            Command::DeleteManifest { digest, .. } => {
+                (repository.manifest(digest)?.is_some(), Refusal::ManifestUnknown)
             }
-            Command::DeleteManifest { repository, digest } => {
-                (repository, registry.manifest(repository, digest)?.is_some(), Refusal::ManifestUnknown)
-            }
-            Command::UnlinkBlob { repository, digest } => {
-                (repository, registry.link(repository, digest)?.is_some(), Refusal::BlobUnknown)
-            }
+            Command::UnlinkBlob { digest, .. } => (repository.link(digest)?.is_some(), Refusal::BlobUnknown),
             _ => return Ok(None),
         };
         Ok(match is_there {
             true => None,
-            false if registry.repository_exists(repository)? => Some(refusal),
+            false if repository.exists()? => Some(refusal),
             false => Some(Refusal::RepositoryUnknown),
         })
     }
@@ -159,23 +142,25 @@ impl Oci {
     /// There is such a tag, or no quorum.
     pub(crate) async fn check_deletable(
         &self,
-        repository: &RepositoryName,
+        repository: &Repository,
         digest: Option<Digest>,
     ) -> Result<(), HttpError> {
         self.consensus.read_barrier().await?;
-        let (registry, rules) = (self.consensus.registry().clone(), self.consensus.rules());
+        let rules = self.consensus.rules();
         let repository = repository.clone();
         let look = move || {
             let mut after = None::<Tag>;
             loop {
                 let tags = match &digest {
-                    Some(digest) => registry.tags_of(&repository, digest, after.as_ref(), TAGS_READ)?,
-                    None => registry.tags(&repository, after.as_ref().map(Tag::as_str), TAGS_READ)?,
+                    Some(digest) => repository.tags_of(digest, after.as_ref(), TAGS_READ)?,
+                    None => repository.tags(after.as_ref().map(Tag::as_str), TAGS_READ)?,
                 };
                 let Some(last) = tags.last() else { return Ok::<_, StorageError>(None) };
-                if let Some((tag, rule)) = tags.iter().find_map(|tag| Some((tag, rules.immutable(&repository, tag)?))) {
+                if let Some((tag, rule)) =
+                    tags.iter().find_map(|tag| Some((tag, rules.immutable(repository.name(), tag)?)))
+                {
                     let (tag, rule) = (tag.clone(), rule.to_owned());
-                    return Ok(Some(Refusal::TagImmutable { repository, tag, rule }));
+                    return Ok(Some(Refusal::TagImmutable { repository: repository.name().clone(), tag, rule }));
                 }
                 after = Some(last.clone());
             }
@@ -188,10 +173,10 @@ impl Oci {
 
     /// Proposes a removal and waits until no reachable node returns the removed content. A manifest with many tags
     /// takes several log entries. After an interruption, a repeated request removes the rest.
-    async fn remove(&self, command: Command) -> Result<HttpResponse, HttpError> {
-        if self.nothing_to_remove(&command)?.is_some() {
+    async fn remove(&self, repository: &Repository, command: Command) -> Result<HttpResponse, HttpError> {
+        if Self::nothing_to_remove(repository, &command)?.is_some() {
             self.consensus.read_barrier().await?;
-            if let Some(refusal) = self.nothing_to_remove(&command)? {
+            if let Some(refusal) = Self::nothing_to_remove(repository, &command)? {
                 return Err(HttpError::from(refusal).revision(self.consensus.applied_index()));
             }
         }
@@ -221,24 +206,27 @@ pub(crate) async fn serve(
     route: Route,
     payload: Payload,
 ) -> Result<HttpResponse, HttpError> {
+    let repository = || Repository::of(request);
     // Pulls are the most frequent requests. Their futures would be as large as the largest one here if that was not boxed.
     match (request.method().as_str(), route) {
         ("GET" | "HEAD", Route::Base) => Ok(base()),
         ("GET" | "HEAD", Route::Catalog) => Box::pin(tags::list_repositories(oci, request)).await,
-        ("GET" | "HEAD", Route::Tags(name)) => Box::pin(tags::list_tags(oci, request, &name)).await,
-        ("GET" | "HEAD", Route::Manifest(name, reference)) => manifests::get(oci, request, &name, &reference).await,
+        ("GET" | "HEAD", Route::Tags(_)) => Box::pin(tags::list_tags(oci, request, repository()?)).await,
+        ("GET" | "HEAD", Route::Manifest(_, reference)) => {
+            manifests::get(oci, request, &repository()?, &reference).await
+        }
         ("PUT", Route::Manifest(name, reference)) => {
             Box::pin(manifests::put(oci, request, name, &reference, payload)).await
         }
-        ("DELETE", Route::Manifest(name, reference)) => {
-            Box::pin(manifests::delete(oci, request, name, &reference)).await
+        ("DELETE", Route::Manifest(_, reference)) => {
+            Box::pin(manifests::delete(oci, request, &repository()?, &reference)).await
         }
-        ("GET" | "HEAD", Route::Referrers(name, subject)) => {
-            Box::pin(referrers::list(oci, request, &name, &subject)).await
+        ("GET" | "HEAD", Route::Referrers(_, subject)) => {
+            Box::pin(referrers::list(oci, request, &repository()?, &subject)).await
         }
-        ("GET" | "HEAD", Route::Blob(name, digest)) => blobs::get(oci, request, &name, &digest).await,
-        ("DELETE", Route::Blob(name, digest)) => Box::pin(blobs::delete(oci, name, &digest)).await,
-        ("POST", Route::Uploads(name)) => match Box::pin(blobs::mount(oci, request, &name)).await? {
+        ("GET" | "HEAD", Route::Blob(_, digest)) => blobs::get(oci, request, &repository()?, &digest).await,
+        ("DELETE", Route::Blob(_, digest)) => Box::pin(blobs::delete(oci, &repository()?, &digest)).await,
+        ("POST", Route::Uploads(name)) => match Box::pin(blobs::mount(oci, request, &repository()?)).await? {
             Some(mounted) => Ok(mounted),
             None => Box::pin(uploads::start(&oci.uploads, request, name, payload)).await,
         },

@@ -2,12 +2,13 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::Tag;
 use flotilla_storage::Digest;
 
 use super::Oci;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query;
+use crate::http::view::Repository;
 
 /// The revision that a request asks for, after it has been applied here. The state at a revision never changes, so no
 /// quorum is needed if this node has already applied it.
@@ -51,12 +52,12 @@ pub(crate) async fn wait_for(oci: &Oci, revision: u64) -> Result<(), HttpError> 
 /// # Errors
 /// 410 if it is no longer kept.
 pub(crate) fn still_kept(oci: &Oci, revision: u64) -> Result<(), HttpError> {
-    let oldest = oci.consensus.registry().history_floor()?;
+    let oldest = oci.oldest_revision()?;
     if revision < oldest { Err(forgotten(revision, oldest)) } else { Ok(()) }
 }
 
 /// 404: a tag was not there at that revision.
-pub(crate) fn tag_did_not_exist(repository: &RepositoryName, tag: &Tag, revision: u64) -> HttpError {
+pub(crate) fn tag_did_not_exist(repository: &Repository, tag: &Tag, revision: u64) -> HttpError {
     let message = format!("{repository}:{tag} did not exist at revision {revision}");
     HttpError::not_found(Code::ManifestUnknown, message)
 }
@@ -68,12 +69,12 @@ pub(crate) fn tag_did_not_exist(repository: &RepositoryName, tag: &Tag, revision
 /// Damaged data, 410 if the revision is no longer kept, or the node is stopping.
 pub(crate) async fn tag_at(
     oci: &Oci,
-    repository: &RepositoryName,
+    repository: &Repository,
     tag: &Tag,
     revision: u64,
 ) -> Result<Option<(u64, Digest)>, HttpError> {
-    let (registry, repository, tag) = (oci.consensus.registry().clone(), repository.clone(), tag.clone());
-    let found = blocking_http(move || registry.tag_at(&repository, &tag, revision)).await?;
+    let (repository, tag) = (repository.clone(), tag.clone());
+    let found = blocking_http(move || repository.tag_at(&tag, revision)).await?;
     still_kept(oci, revision)?;
     Ok(found.and_then(|(began, version)| Some((began, version.digest?))))
 }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, LINK};
 use actix_web::{HttpRequest, HttpResponse};
-use flotilla_raft::{Referrer, Registry, RepositoryName};
+use flotilla_raft::{Referrer, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 use serde::Serialize;
 
@@ -15,6 +15,7 @@ use super::manifest_document::OCI_INDEX;
 use crate::http::FLOTILLA_REVISION;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{query, query_all};
+use crate::http::view::Repository;
 use crate::http::{checked, decimal};
 
 const OCI_FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters-applied");
@@ -35,7 +36,7 @@ const LOOK_MAX: usize = 10_000;
 pub(crate) async fn list(
     oci: &Oci,
     request: &HttpRequest,
-    repository: &RepositoryName,
+    repository: &Repository,
     subject: &str,
 ) -> Result<HttpResponse, HttpError> {
     let subject: Digest = subject.parse()?;
@@ -44,12 +45,12 @@ pub(crate) async fn list(
 
     let freshness = oci.catch_up().await?;
     let revision = oci.consensus.applied_index();
-    let (registry, name, wanted) = (oci.consensus.registry().clone(), repository.clone(), types.clone());
+    let (read, wanted) = (repository.clone(), types.clone());
     let memory = oci.documents.wait(PAGE_MEMORY).await?;
     let page = blocking_http(move || {
         // The lookup continues if the client disconnects, and holds its memory until it ends.
         let _memory = memory;
-        Page::read(&registry, &name, &subject, after, &wanted)
+        Page::read(&read, &subject, after, &wanted)
     });
     let mut page = page.await?;
 
@@ -62,7 +63,7 @@ pub(crate) async fn list(
         answer.insert_header(warning);
     }
     if let Some(next) = page.next.take() {
-        answer.insert_header((LINK, link(repository, &subject, &types, &next)));
+        answer.insert_header((LINK, link(repository.name(), &subject, &types, &next)));
     }
     Ok(answer.body(oci.lists.share().hold(page.index())?))
 }
@@ -79,15 +80,14 @@ impl Page {
     /// An index under the referrers tag («Enabling the Referrers API») need not be read. A manifest in it is found by
     /// its own `subject`, or does not refer to this subject.
     fn read(
-        registry: &Registry,
-        repository: &RepositoryName,
+        repository: &Repository,
         subject: &Digest,
         after: Option<Digest>,
         types: &[String],
     ) -> Result<Self, StorageError> {
         let mut page = Self::default();
         let (mut last, mut looked) = (after, 0);
-        registry.referrers(repository, subject, after.as_ref(), |digest, referrer| {
+        repository.referrers(subject, after.as_ref(), |digest, referrer| {
             let is_wanted = is_wanted(types, referrer.artifact_type.as_deref());
             if looked == LOOK_MAX || is_wanted && page.add(&descriptor(&digest, referrer)).is_break() {
                 page.next = last;

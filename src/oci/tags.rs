@@ -2,42 +2,26 @@
 
 use actix_web::http::header::{HeaderValue, LINK};
 use actix_web::{HttpRequest, HttpResponse};
-use flotilla_raft::{Registry, RepositoryName};
+use flotilla_raft::RepositoryName;
 use flotilla_storage::StorageError;
 use serde_json::json;
 
 use super::Oci;
 use super::extract::encoded;
-use crate::documents::access::Permission;
 use crate::http::FLOTILLA_REVISION;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::{client, query};
+use crate::http::request::query;
+use crate::http::view::{Repository, View};
 use crate::http::{checked, decimal};
 
 /// The most entries on one page.
 const PAGE_MAX: usize = 10_000;
 
-/// The fewest repositories that are read at a time if some may be left out.
-const SCAN_MIN: usize = 1000;
-
 /// `GET /v2/_catalog`: the repositories that the client may pull.
 pub(crate) async fn list_repositories(oci: &Oci, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
-    let client = client(request)?;
-    let look = move |registry: &Registry, after: Option<&str>, limit: usize| {
-        let (mut found, mut after) = (Vec::new(), after.map(str::to_owned));
-        // Who may see few of many repositories would otherwise cause a scan for each of them.
-        let page = if client.is_unrestricted() { limit } else { limit.max(SCAN_MIN) };
-        while found.len() < limit {
-            let names = registry.repositories(after.as_deref(), page)?;
-            let is_all = names.len() < page;
-            after = names.last().cloned().map(String::from);
-            found.extend(names.into_iter().filter(|name| client.is_permitted(Permission::Pull, Some(name))));
-            if is_all {
-                break;
-            }
-        }
-        found.truncate(limit);
-        Ok(Some(found.into_iter().map(String::from).collect()))
+    let view = View::of(request)?;
+    let look = move |after: Option<&str>, limit: usize| {
+        Ok(Some(view.catalog(after, limit)?.into_iter().map(String::from).collect()))
     };
     let body = |repositories: &[&str]| json!({ "repositories": repositories });
     Page::of(request)?.answer(oci, "/v2/_catalog", look, HttpError::internal, body).await
@@ -47,15 +31,15 @@ pub(crate) async fn list_repositories(oci: &Oci, request: &HttpRequest) -> Resul
 pub(crate) async fn list_tags(
     oci: &Oci,
     request: &HttpRequest,
-    repository: &RepositoryName,
+    repository: Repository,
 ) -> Result<HttpResponse, HttpError> {
-    let name = repository.clone();
-    let look = move |registry: &Registry, after: Option<&str>, limit: usize| {
-        let tags = registry.tags(&name, after, limit)?;
-        let is_known = !tags.is_empty() || registry.repository_exists(&name)?;
+    let name = repository.name().clone();
+    let look = move |after: Option<&str>, limit: usize| {
+        let tags = repository.tags(after, limit)?;
+        let is_known = !tags.is_empty() || repository.exists()?;
         Ok(is_known.then(|| tags.into_iter().map(String::from).collect()))
     };
-    list_tags_by(oci, request, repository, look).await
+    list_tags_by(oci, request, &name, look).await
 }
 
 /// Whether a client asks for the tags that are stored here, and not for those of an upstream.
@@ -68,7 +52,7 @@ pub(crate) async fn list_tags_by(
     oci: &Oci,
     request: &HttpRequest,
     repository: &RepositoryName,
-    look: impl Fn(&Registry, Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
+    look: impl Fn(Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
 ) -> Result<HttpResponse, HttpError> {
     let unknown = || HttpError::not_found(Code::NameUnknown, format!("repository {repository} does not exist"));
     let path = format!("/v2/{repository}/tags/list{}", if wants_stored(request) { "?stored=true" } else { "" });
@@ -99,16 +83,15 @@ impl Page {
         self,
         oci: &Oci,
         path: &str,
-        look: impl Fn(&Registry, Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
+        look: impl Fn(Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
         unknown: impl FnOnce() -> HttpError,
         body: impl FnOnce(&[&str]) -> serde_json::Value,
     ) -> Result<HttpResponse, HttpError> {
         let freshness = oci.catch_up().await?;
         let revision = oci.consensus.applied_index();
-        let registry = oci.consensus.registry().clone();
         let Self { limit, after } = self;
         // One entry more than requested shows whether there is a next page.
-        let found = blocking_http(move || look(&registry, after.as_deref(), limit + 1)).await?;
+        let found = blocking_http(move || look(after.as_deref(), limit + 1)).await?;
         let found = found.ok_or_else(|| freshness.missing(unknown().revision(revision)))?;
         let mut entries: Vec<&str> = found.iter().map(String::as_str).collect();
         let more = entries.len() > limit;

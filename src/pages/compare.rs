@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::{HttpRequest, HttpResponse};
 use bytesize::ByteSize;
-use flotilla_raft::RepositoryName;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -13,6 +12,7 @@ use super::image::{Image, platform, size_of, text, unknown};
 use super::{Live, Page, address, limited, short};
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
+use crate::http::view::Repository;
 use crate::node::Node;
 use crate::oci::extract::encoded;
 
@@ -20,7 +20,7 @@ use crate::oci::extract::encoded;
 pub(super) async fn show(
     node: &Node,
     request: &HttpRequest,
-    repository: RepositoryName,
+    repository: Repository,
     [one, other]: [&str; 2],
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;

@@ -7,7 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use actix_web::{HttpRequest, HttpResponse};
 use bytesize::ByteSize;
-use flotilla_raft::{Registry, RepositoryName, Tag, TagVersion};
+use flotilla_raft::{Tag, TagVersion};
 use flotilla_storage::{Digest, StorageError};
 use futures::TryStreamExt as _;
 use maud::{Markup, html};
@@ -19,6 +19,7 @@ use crate::admission::Admission;
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::client;
+use crate::http::view::Repository;
 use crate::node::Node;
 
 /// The largest manifest or configuration that is shown, in bytes.
@@ -104,30 +105,28 @@ impl Artifact {
 
 impl Summary {
     /// Reads a manifest and, for an index, those that it names.
-    pub(super) fn of(registry: &Registry, repository: &RepositoryName, digest: &Digest) -> Result<Self, StorageError> {
-        let manifest = json_body(registry, digest)?;
+    pub(super) fn of(repository: &Repository, digest: &Digest) -> Result<Self, StorageError> {
+        let manifest = json_body(repository, digest)?;
         if manifest.is_null() {
             return Ok(Self::default());
         }
         let mut sizes: BTreeMap<Digest, u64> = blobs(&manifest).collect();
         for child in list(&manifest["manifests"]) {
-            sizes.extend(blobs(&child_manifest(registry, repository, child)?));
+            sizes.extend(blobs(&child_manifest(repository, child)?));
         }
         let bytes = sizes.into_values().fold(0, u64::saturating_add);
         let mut platforms: Vec<_> = list(&manifest["manifests"]).iter().filter_map(platform).collect();
-        if let Some(config) = digest_of(&manifest["config"])
-            && registry.link(repository, &config)?.is_some()
-        {
-            let config = json_body(registry, &config)?;
+        if let Some(config) = digest_of(&manifest["config"]) {
+            let config = json_body(repository, &config)?;
             platforms.extend(platform(&json!({ "platform": config })));
         }
         Ok(Self { platforms, bytes: Some(bytes), artifact: Artifact::of(&manifest) })
     }
 }
 
-/// A manifest or a configuration; null if it is too large to be stored in the state.
-fn json_body(registry: &Registry, digest: &Digest) -> Result<Value, StorageError> {
-    Ok(registry.body(digest)?.and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default())
+/// A manifest or a configuration; null if the repository does not hold it, or it is too large to be stored in the state.
+fn json_body(repository: &Repository, digest: &Digest) -> Result<Value, StorageError> {
+    Ok(repository.body(digest)?.and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default())
 }
 
 pub(super) fn list(value: &Value) -> &[Value] {
@@ -153,9 +152,9 @@ fn blobs(manifest: &Value) -> impl Iterator<Item = (Digest, u64)> {
 }
 
 /// A manifest in an index; null if the repository does not have it.
-fn child_manifest(registry: &Registry, repository: &RepositoryName, child: &Value) -> Result<Value, StorageError> {
+fn child_manifest(repository: &Repository, child: &Value) -> Result<Value, StorageError> {
     match digest_of(child) {
-        Some(digest) if registry.manifest(repository, &digest)?.is_some() => json_body(registry, &digest),
+        Some(digest) if repository.manifest(&digest)?.is_some() => json_body(repository, &digest),
         _ => Ok(Value::Null),
     }
 }
@@ -181,22 +180,18 @@ pub(super) struct Image {
 
 impl Image {
     /// Reads an image by a tag or a digest; `None` if the repository does not have it.
-    pub(super) async fn read(
-        node: &Node,
-        repository: &RepositoryName,
-        reference: &str,
-    ) -> Result<Option<Self>, HttpError> {
-        let (registry, name, wanted) = (node.consensus.registry().clone(), repository.clone(), reference.to_owned());
+    pub(super) async fn read(node: &Node, repository: &Repository, reference: &str) -> Result<Option<Self>, HttpError> {
+        let (read, wanted) = (repository.clone(), reference.to_owned());
         let found = blocking_http(move || {
             let digest = match wanted.parse::<Tag>() {
-                Ok(tag) => registry.tag(&name, &tag)?.map(|record| record.digest),
+                Ok(tag) => read.tag(&tag)?.map(|record| record.digest),
                 Err(_) => wanted.parse().ok(),
             };
             let Some(digest) = digest else { return Ok(None) };
-            Ok::<_, StorageError>(registry.manifest(&name, &digest)?.map(|record| (digest, record.size)))
+            Ok::<_, StorageError>(read.manifest(&digest)?.map(|record| (digest, record.size)))
         });
         let Some((digest, size)) = found.await? else { return Ok(None) };
-        let manifest = document(node, &digest, size).await;
+        let manifest = document(node, repository, &digest, size).await;
         let config = linked(node, repository, &manifest["config"]).await?;
         Ok(Some(Self { digest, manifest, config }))
     }
@@ -223,22 +218,22 @@ impl Image {
 
 /// The JSON document that a descriptor names; null if the repository does not hold it. A manifest may name blobs of other
 /// repositories, which this user may not see.
-async fn linked(node: &Node, repository: &RepositoryName, descriptor: &Value) -> Result<Value, HttpError> {
+async fn linked(node: &Node, repository: &Repository, descriptor: &Value) -> Result<Value, HttpError> {
     let Some(digest) = digest_of(descriptor) else { return Ok(Value::Null) };
-    let (registry, name) = (node.consensus.registry().clone(), repository.clone());
-    Ok(match blocking_http(move || registry.link(&name, &digest)).await? {
-        Some(link) => document(node, &digest, link.size).await,
+    let read = repository.clone();
+    Ok(match blocking_http(move || read.link(&digest)).await? {
+        Some(link) => document(node, repository, &digest, link.size).await,
         None => Value::Null,
     })
 }
 
-/// Reads a JSON document, wherever it is stored; null if that is impossible.
-async fn document(node: &Node, digest: &Digest, size: u64) -> Value {
+/// Reads a JSON document that the repository holds, wherever it is stored; null if that is impossible.
+async fn document(node: &Node, repository: &Repository, digest: &Digest, size: u64) -> Value {
     if size > DOCUMENT_MAX {
         return Value::Null;
     }
-    let (registry, small) = (node.consensus.registry().clone(), *digest);
-    if let Ok(Some(body)) = blocking_http(move || registry.body(&small)).await {
+    let (read, small) = (repository.clone(), *digest);
+    if let Ok(Some(body)) = blocking_http(move || read.body(&small)).await {
         return serde_json::from_slice(&body).unwrap_or_default();
     }
     let Ok(pieces) = node.blobs.read(digest, size, 0..size).await else { return Value::Null };
@@ -259,29 +254,24 @@ struct Records {
     summary: Summary,
 }
 
-fn records(
-    registry: &Registry,
-    repository: &RepositoryName,
-    reference: &str,
-    image: &Image,
-) -> Result<Records, StorageError> {
-    let mut records = Records { summary: Summary::of(registry, repository, &image.digest)?, ..Records::default() };
+fn records(repository: &Repository, reference: &str, image: &Image) -> Result<Records, StorageError> {
+    let mut records = Records { summary: Summary::of(repository, &image.digest)?, ..Records::default() };
     if let Ok(tag) = reference.parse::<Tag>() {
-        records.history = registry.tag_history(repository, &tag, None, SHOWN_MAX)?;
-        records.tags = registry.tags(repository, None, SUGGESTED_MAX)?;
+        records.history = repository.tag_history(&tag, None, SHOWN_MAX)?;
+        records.tags = repository.tags(None, SUGGESTED_MAX)?;
         records.tags.retain(|other| *other != tag);
     }
-    registry.referrers(repository, &image.digest, None, |digest, referrer| {
+    repository.referrers(&image.digest, None, |digest, referrer| {
         records.referrers.push((digest, referrer.artifact_type.unwrap_or(referrer.media_type)));
         if records.referrers.len() < SHOWN_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     for (ending, kind) in COSIGN_TAGS {
         let tag = format!("{}.{ending}", image.digest.to_string().replace(':', "-")).parse::<Tag>();
-        let record = tag.ok().map(|tag| registry.tag(repository, &tag)).transpose()?.flatten();
+        let record = tag.ok().map(|tag| repository.tag(&tag)).transpose()?.flatten();
         records.referrers.extend(record.map(|record| (record.digest, kind.to_owned())));
     }
     for child in list(&image.manifest["manifests"]).iter().take(SHOWN_MAX) {
-        let child = child_manifest(registry, repository, child)?;
+        let child = child_manifest(repository, child)?;
         records.sizes.push(blobs(&child).map(|(_, bytes)| bytes).fold(0, u64::saturating_add));
     }
     Ok(records)
@@ -297,12 +287,12 @@ pub(super) async fn show(
     node: &Node,
     admission: &Arc<Admission>,
     request: &HttpRequest,
-    repository: RepositoryName,
+    repository: Repository,
     reference: &str,
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
     let freshness = node.catch_up().await?;
-    let live = Live::images(node, repository.as_str());
+    let live = Live::images(node, repository.name().as_str());
     let Some(image) = Image::read(node, &repository, reference).await? else {
         let Some(content) = deleted(node, request, &client, &repository, reference).await? else {
             return Err(freshness.missing(unknown(reference)));
@@ -316,14 +306,14 @@ pub(super) async fn show(
         _ => None,
     };
     drop(platforms);
-    let (registry, name, wanted) = (node.consensus.registry().clone(), repository.clone(), reference.to_owned());
+    let (read, wanted) = (repository.clone(), reference.to_owned());
     let (image, records) = blocking_http(move || {
-        let records = records(&registry, &name, &wanted, &image)?;
+        let records = records(&read, &wanted, &image)?;
         Ok::<_, StorageError>((image, records))
     })
     .await?;
     let separator = if reference.contains(':') { "@" } else { ":" };
-    let full_name = format!("{}/{repository}{separator}{reference}", host(node, request).await);
+    let full_name = format!("{}/{repository}{separator}{reference}", host(request).await?);
     let verdict = match client.may(Permission::Audit, None) {
         true => Some(rules::verdict(admission, "default", &full_name).await?),
         false => None,
@@ -386,12 +376,12 @@ async fn deleted(
     node: &Node,
     request: &HttpRequest,
     client: &Client,
-    repository: &RepositoryName,
+    repository: &Repository,
     reference: &str,
 ) -> Result<Option<Markup>, HttpError> {
     let Ok(tag) = reference.parse::<Tag>() else { return Ok(None) };
-    let (registry, name) = (node.consensus.registry().clone(), repository.clone());
-    let history = blocking_http(move || registry.tag_history(&name, &tag, None, SHOWN_MAX)).await?;
+    let read = repository.clone();
+    let history = blocking_http(move || read.tag_history(&tag, None, SHOWN_MAX)).await?;
     let url = public_url(request);
     Ok((!history.is_empty()).then(|| {
         html! {
@@ -403,7 +393,7 @@ async fn deleted(
 }
 
 /// The statements that an attestation makes about an image, as far as they are small.
-async fn statements(node: &Node, repository: &RepositoryName, image: &Image) -> Result<Vec<Value>, HttpError> {
+async fn statements(node: &Node, repository: &Repository, image: &Image) -> Result<Vec<Value>, HttpError> {
     let mut statements = Vec::new();
     let attested = list(&image.manifest["layers"]).iter().filter(|layer| text(layer, "mediaType") == ATTESTATION);
     for layer in attested.filter(|layer| size_of(layer) <= RAW_MAX as u64).take(STATEMENTS_MAX) {
@@ -419,14 +409,14 @@ fn built_ms(config: &Value) -> Option<u64> {
     Some(time.as_millis() as u64).filter(|built_ms| *built_ms > 0)
 }
 
-fn heading(repository: &RepositoryName, separator: &str, name: &Markup) -> Markup {
+fn heading(repository: &Repository, separator: &str, name: &Markup) -> Markup {
     html! {
         p.path { a href="/" { "Repositories" } " / " a href={ "/ui/repositories/" (repository) } { (repository) } }
         h1 { (repository) (separator) (name) }
     }
 }
 
-fn compare_with(repository: &RepositoryName, reference: &str, tags: &[Tag]) -> Markup {
+fn compare_with(repository: &Repository, reference: &str, tags: &[Tag]) -> Markup {
     html! {
         form.inline method="get" action={ "/ui/repositories/" (repository) } {
             input type="hidden" name="image" value=(reference);
@@ -438,7 +428,7 @@ fn compare_with(repository: &RepositoryName, reference: &str, tags: &[Tag]) -> M
     }
 }
 
-fn children(repository: &RepositoryName, image: &Image, sizes: &[u64]) -> Markup {
+fn children(repository: &Repository, image: &Image, sizes: &[u64]) -> Markup {
     let children = list(&image.manifest["manifests"]);
     html! { @if !children.is_empty() {
         h2 { "Platforms" }
@@ -470,15 +460,15 @@ fn attested(children: &[Value], attestation: &Value) -> String {
 }
 
 /// For each layer, the nodes that should store it.
-async fn nodes(node: &Node, repository: &RepositoryName, image: &Image) -> Result<Vec<String>, HttpError> {
+async fn nodes(node: &Node, repository: &Repository, image: &Image) -> Result<Vec<String>, HttpError> {
     let layers: Vec<_> = list(&image.manifest["layers"]).iter().map(digest_of).collect();
-    let (registry, blobs, name) = (node.consensus.registry().clone(), node.blobs.clone(), repository.clone());
+    let (blobs, read) = (node.blobs.clone(), repository.clone());
     let nodes = move |layer: Option<Digest>| {
         let Some(digest) = layer else { return Ok("–".to_owned()) };
-        Ok::<_, StorageError>(match registry.link(&name, &digest)? {
+        Ok::<_, StorageError>(match read.link(&digest)? {
             None => "–".to_owned(),
             // Small blobs are part of the state.
-            Some(_) if registry.body(&digest)?.is_some() => "all".to_owned(),
+            Some(_) if read.body(&digest)?.is_some() => "all".to_owned(),
             Some(_) => blobs.holder_names(&digest).join(", "),
         })
     };
@@ -505,13 +495,13 @@ fn layers(image: &Image, nodes: Option<&[String]>) -> Markup {
 
 fn versions(
     client: &Client,
-    repository: &RepositoryName,
+    repository: &Repository,
     tag: &str,
     history: &[(u64, TagVersion)],
     now_ms: u64,
     url: &str,
 ) -> Markup {
-    let may_restore = client.may(Permission::Manage, Some(repository));
+    let may_restore = client.may(Permission::Manage, Some(repository.name()));
     html! {
         h2 { "History of " (tag) }
         div.scroll.lines { table {

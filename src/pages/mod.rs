@@ -32,7 +32,8 @@ use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::guard::{Guard, PAGE_CHALLENGE};
 use crate::http::request::{client, query};
-use crate::http::route::{Route, is_page};
+use crate::http::route::is_page;
+use crate::http::view::{Repository, View};
 use crate::node::Node;
 use crate::timestamp::{duration, rfc3339};
 
@@ -101,9 +102,7 @@ async fn log_in(request: HttpRequest) -> Result<HttpResponse, HttpError> {
 /// A repository, one of its images if the query has `image`, two of them if it also has `with`, or its deleted tags with
 /// `deleted`.
 async fn repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    // The guard has checked the permission for this name, so the path is not parsed again.
-    let repository = request.extensions().get::<Route>().and_then(|route| route.repository().cloned());
-    let repository = repository.ok_or_else(HttpError::no_such_endpoint)?;
+    let repository = Repository::of(&request)?;
     if query(&request, "deleted").is_some() {
         return repositories::deleted(&node, &request, repository).await;
     }
@@ -331,10 +330,9 @@ fn is_plain(request: &HttpRequest) -> bool {
 }
 
 /// The name of this registry in images: the one that the client used, unless `registry_names` only has others.
-async fn host(node: &Node, request: &HttpRequest) -> String {
-    let (documents, registry) = (node.documents.clone(), node.consensus.registry().clone());
-    let named = blocking(move || Some(documents.settings(&registry).ok()?.registry_names.clone()));
-    let names = named.await.ok().flatten().unwrap_or_default();
+async fn host(request: &HttpRequest) -> Result<String, HttpError> {
+    let view = View::of(request)?;
+    let names = blocking(move || view.registry_names()).await.unwrap_or_default();
     let used = public_url(request).split_once("://").map_or_else(String::new, |(_, host)| host.to_owned());
-    names.first().filter(|_| !names.contains(&used)).cloned().unwrap_or(used)
+    Ok(names.first().filter(|_| !names.contains(&used)).cloned().unwrap_or(used))
 }

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytesize::ByteSize;
-use flotilla_raft::{Registry, RepositoryName, Tag, TagRecord, TagVersion};
+use flotilla_raft::{RepositoryName, Tag, TagRecord, TagVersion};
 use flotilla_storage::{Digest, StorageError};
 use maud::{Markup, html};
 
@@ -20,6 +20,7 @@ use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
+use crate::http::view::{Repository, View};
 use crate::node::Node;
 use crate::oci::extract::encoded;
 
@@ -51,16 +52,16 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
     let sort = Sort::of(&request).unwrap_or(Sort::Name);
     let sorted = COLUMNS.iter().find(|(column, ..)| *column == sort).map_or("name", |(_, name, _)| name);
     let skipped = skipped(&request);
-    let (freshness, host) = (node.catch_up().await?, host(&node, &request).await);
+    let (freshness, host) = (node.catch_up().await?, host(&request).await?);
     let live = Live::images(&node, "**");
-    let (consensus, reader, wanted) = (node.consensus.clone(), client.clone(), search.clone());
+    let (view, wanted, now_ms) = (View::of(&request)?, search.clone(), node.consensus.now_ms());
     let (mut found, total) = blocking_http(move || {
-        let is_wanted = |name: &RepositoryName| is_found(name, &wanted) && reader.may(Permission::Pull, Some(name));
-        first_by(consensus.registry(), consensus.now_ms(), None, skipped + ROWS, is_wanted, sort)
+        let sizes = |after: Option<&RepositoryName>, count| view.repository_sizes(after, count);
+        first_by(sizes, now_ms, None, skipped + ROWS, |name| is_found(name, &wanted), sort)
     })
     .await?;
     found.drain(..skipped.min(found.len()));
-    let (searched, now_ms) = (encoded(&search), node.consensus.now_ms());
+    let searched = encoded(&search);
     let status = match client.may(Permission::Audit, None) {
         true => Some(cluster::status(&node).await?),
         false => None,
@@ -165,15 +166,10 @@ struct Row {
 }
 
 /// Those tags that contain a text, the newest first, without the first `skipped` ones. Also returns how many there are.
-fn rows(
-    registry: &Registry,
-    repository: &RepositoryName,
-    search: &str,
-    skipped: usize,
-) -> Result<(Vec<Row>, usize), StorageError> {
+fn rows(repository: &Repository, search: &str, skipped: usize) -> Result<(Vec<Row>, usize), StorageError> {
     let (mut newest, mut total, mut after) = (BinaryHeap::new(), 0, None::<Tag>);
     for _ in 0..READS_MAX {
-        let tags = registry.tag_records(repository, after.as_ref(), TAGS_READ)?;
+        let tags = repository.tag_records(after.as_ref(), TAGS_READ)?;
         after = tags.last().map(|(tag, _)| tag.clone());
         for (tag, record) in tags.into_iter().filter(|(tag, _)| tag.as_str().contains(search)) {
             total += 1;
@@ -189,8 +185,8 @@ fn rows(
     let mut rows = Vec::new();
     for (_, tag) in newest.into_sorted_vec().into_iter().skip(skipped) {
         // It may have been deleted since it was listed.
-        let Some(TagRecord { digest, time_ms, actor, .. }) = registry.tag(repository, &tag)? else { continue };
-        rows.push(Row { tag, digest, summary: Summary::of(registry, repository, &digest)?, pushed: (time_ms, actor) });
+        let Some(TagRecord { digest, time_ms, actor, .. }) = repository.tag(&tag)? else { continue };
+        rows.push(Row { tag, digest, summary: Summary::of(repository, &digest)?, pushed: (time_ms, actor) });
     }
     Ok((rows, total))
 }
@@ -200,24 +196,22 @@ pub(super) async fn show(
     node: &Node,
     guard: &Guard,
     request: &HttpRequest,
-    repository: RepositoryName,
+    repository: Repository,
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
     let search = query(request, "search").unwrap_or_default().trim().to_owned();
     let skipped = skipped(request);
     let freshness = node.catch_up().await?;
-    let live = Live::images(node, repository.as_str());
-    let (registry, name, wanted) = (node.consensus.registry().clone(), repository.clone(), search.clone());
-    let read = blocking_http(move || {
-        Ok::<_, StorageError>((registry.repository_exists(&name)?, rows(&registry, &name, &wanted, skipped)?))
-    });
+    let live = Live::images(node, repository.name().as_str());
+    let (listed, wanted) = (repository.clone(), search.clone());
+    let read = blocking_http(move || Ok::<_, StorageError>((listed.exists()?, rows(&listed, &wanted, skipped)?)));
     let (exists, (rows, total)) = read.await?;
     if !exists {
         return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
     }
-    let (now_ms, host) = (node.consensus.now_ms(), host(node, request).await);
+    let (now_ms, host) = (node.consensus.now_ms(), host(request).await?);
     let other_pages = format!("/ui/repositories/{repository}?search={}&skip=", encoded(&search));
-    let rules = rules::of_repository(node, guard, &client, repository.clone()).await?;
+    let rules = rules::of_repository(node, guard, View::of(request)?, repository.name().clone()).await?;
     let content = html! {
         p.path { a href="/" { "Repositories" } }
         h1 { (repository) }
@@ -256,23 +250,21 @@ pub(super) async fn show(
         p { a href={ "/ui/repositories/" (repository) "?deleted" } { "Deleted tags" } }
         (rules)
     };
-    Ok(Page { title: repository.as_str(), client: &client, freshness, live }.show(&content))
+    Ok(Page { title: repository.name().as_str(), client: &client, freshness, live }.show(&content))
 }
 
 /// The tags of a repository that were deleted and can be restored, in alphabetical order.
 pub(super) async fn deleted(
     node: &Node,
     request: &HttpRequest,
-    repository: RepositoryName,
+    repository: Repository,
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
     let freshness = node.catch_up().await?;
-    let live = Live::images(node, repository.as_str());
+    let live = Live::images(node, repository.name().as_str());
     let first = query(request, "deleted").and_then(|tag| tag.parse::<Tag>().ok());
-    let (registry, name) = (node.consensus.registry().clone(), repository.clone());
-    let read = blocking_http(move || {
-        Ok::<_, StorageError>((registry.repository_exists(&name)?, deleted_tags(&registry, &name, first)?))
-    });
+    let listed = repository.clone();
+    let read = blocking_http(move || Ok::<_, StorageError>((listed.exists()?, deleted_tags(&listed, first)?)));
     let (exists, Deleted { tags, next }) = read.await?;
     if !exists && tags.is_empty() {
         return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
@@ -303,18 +295,14 @@ struct Deleted {
 }
 
 /// About [`ROWS`] deleted tags after another one.
-fn deleted_tags(
-    registry: &Registry,
-    repository: &RepositoryName,
-    mut after: Option<Tag>,
-) -> Result<Deleted, StorageError> {
+fn deleted_tags(repository: &Repository, mut after: Option<Tag>) -> Result<Deleted, StorageError> {
     let mut deleted = Vec::new();
     for _ in 0..READS_MAX {
-        let tags = registry.tags_at(repository, NOW, after.as_ref(), ROWS)?;
+        let tags = repository.tags_at(NOW, after.as_ref(), ROWS)?;
         let Some((last, _)) = tags.last() else { return Ok(Deleted { tags: deleted, next: None }) };
         after = Some(last.clone());
         for (tag, _) in tags.into_iter().filter(|(_, digest)| digest.is_none()) {
-            if let Some((_, version)) = registry.tag_history(repository, &tag, None, 1)?.pop() {
+            if let Some((_, version)) = repository.tag_history(&tag, None, 1)?.pop() {
                 deleted.push((tag, version));
             }
         }

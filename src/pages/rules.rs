@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
-use flotilla_raft::{DocumentName, DocumentVersion, RepositoryName};
+use flotilla_raft::{DocumentName, DocumentVersion, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use super::{Live, NOW, Page, ago, capitalized, host};
-use crate::access::{ADMINS, Client};
+use crate::access::ADMINS;
 use crate::admission::Admission;
 use crate::admission::explain::{Explanation, explained};
 use crate::admission::metrics::Denial;
@@ -22,6 +22,7 @@ use crate::documents::account::{Robot, is_account};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
+use crate::http::view::View;
 use crate::node::Node;
 use crate::timestamp::duration;
 
@@ -36,8 +37,9 @@ const VERSIONS_BYTES: usize = 64 << 10;
 pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
     let freshness = node.catch_up().await?;
+    let registry = View::of(&request)?.everything()?;
     if let Some(name) = query(&request, "document") {
-        let content = history(&node, &name).await?;
+        let content = history(&node, registry, &name).await?;
         return Ok(Page { title: &name, client: &client, freshness, live: Live::No }.show(&content));
     }
     let asked = |name| query(&request, name).filter(|text| !text.is_empty()).map(|text| text.into_owned());
@@ -47,7 +49,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let image_explained = match &image {
         Some(image) => {
             let explanation = explained(&node.admission, namespace.clone(), image.trim().to_owned()).await?;
-            Some((explanation, host(&node, &request).await))
+            Some((explanation, host(&request).await?))
         }
         None => None,
     };
@@ -55,15 +57,15 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let is_partial = repository.is_none() && matches!(&*may, "pull" | "push" | "manage");
     let mut denials: Vec<_> = report::all(&node).await?.into_values().flat_map(|report| report.denials).collect();
     denials.sort_by(|one, other| other.time.cmp(&one.time));
-    let (registry, now_ms) = (node.consensus.registry().clone(), node.consensus.now_ms());
+    let now_ms = node.consensus.now_ms();
+    let (read, rules) = (registry.clone(), node.consensus.rules());
+    let quotas = blocking_http(move || QuotaUse::of(&read, rules.all_quotas())).await?;
     let documents = blocking_http(move || {
         let names = registry.document_names()?.into_iter();
         let in_force = names.map(|name| Ok(registry.document_at(&name, NOW)?.map(|found| (name, found))));
         in_force.filter_map(Result::transpose).collect::<Result<Vec<_>, StorageError>>()
     })
     .await?;
-    let consensus = node.consensus.clone();
-    let quotas = blocking_http(move || QuotaUse::of(consensus.registry(), consensus.rules().all_quotas())).await?;
     let (accounts, documents): (Vec<_>, Vec<_>) = documents.into_iter().partition(|(name, _)| is_account(name));
     let content = html! {
         h1 { "Rules" }
@@ -149,7 +151,7 @@ fn document(name: &DocumentName, revision: u64, version: &DocumentVersion, now_m
 }
 
 /// The newest versions of a document.
-async fn history(node: &Node, name: &str) -> Result<Markup, HttpError> {
+async fn history(node: &Node, registry: Registry, name: &str) -> Result<Markup, HttpError> {
     let unknown = || HttpError::not_found(Code::NameUnknown, format!("there is no document {name}"));
     let name: DocumentName = name.parse().map_err(|_| unknown())?;
     if is_account(&name) {
@@ -159,7 +161,7 @@ async fn history(node: &Node, name: &str) -> Result<Markup, HttpError> {
             "accounts are not shown here, because they contain hashes of passwords",
         ));
     }
-    let (registry, read) = (node.consensus.registry().clone(), name.clone());
+    let read = name.clone();
     let versions = blocking_http(move || {
         let (mut versions, mut before, mut bytes) = (Vec::new(), None, 0);
         while versions.len() < VERSIONS
@@ -252,25 +254,30 @@ fn reasons(explanation: &Explanation, host: &str) -> Markup {
 pub(super) async fn of_repository(
     node: &Node,
     guard: &Guard,
-    client: &Client,
+    view: View,
     repository: RepositoryName,
 ) -> Result<Markup, HttpError> {
+    let client = view.client();
     let sees_all = client.may(Permission::Audit, None);
     let own = [Permission::Admin, Permission::Manage, Permission::Push, Permission::Pull];
     let own = own.into_iter().find(|permission| client.may(*permission, Some(&repository)));
     let own = own.map_or_else(String::new, |permission| permission.to_string());
     let untagged_ms = node.consensus.rules().untagged_after_ms(&repository);
-    let (documents, registry) = (node.documents.clone(), node.consensus.registry().clone());
-    // The use of a quota includes other repositories, so it is only shown to those whom it limits.
-    let sees_quotas = sees_all || client.may(Permission::Push, Some(&repository));
     let rules = node.consensus.rules();
     let is_cached = node.fetcher.check_push(&repository).is_err();
     let (clients, reason, quotas) = blocking_http(move || {
-        let quotas = QuotaUse::of(&registry, rules.quotas(&repository).filter(|_| sees_quotas))?;
-        let access = documents.access(&registry)?;
-        // Unreadable rules delete nothing.
-        let retention = documents.retention(&registry).unwrap_or_default().content;
-        let clients = access.clients(&repository).map(|(who, may)| {
+        let mut quotas = Vec::new();
+        for quota in rules.quotas(&repository) {
+            let used = |used_bytes| QuotaUse {
+                repositories: quota.repositories.clone(),
+                used_bytes,
+                limit_bytes: quota.bytes,
+            };
+            quotas.extend(view.used_bytes(quota, &repository)?.map(used));
+        }
+        let access = view.access_rules()?;
+        let retention = view.retention();
+        let clients = access.iter().flat_map(|access| access.clients(&repository)).map(|(who, may)| {
             let who: Vec<_> =
                 who.iter().map(|who| if who == "anonymous" { "everyone" } else { who.as_str() }).collect();
             let may = if may == Permission::Admin { "do everything".to_owned() } else { may.to_string() };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use flotilla_raft::{Registry, RepositoryName, Tag};
+use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use futures::future::join_all;
 use quick_cache::Weighter;
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::running::RunningOnce;
 use super::{BEGINS_WITHIN, COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
+use crate::http::view::Repository;
 use crate::remote::{Fault, Paged, RemoteError};
 
 /// The most tags of a repository, and the most referrers of a manifest. Longer lists are partial.
@@ -42,18 +43,17 @@ impl UpstreamList {
     /// then. Blocks.
     pub(super) fn page(
         &self,
-        registry: &Registry,
-        repository: &RepositoryName,
+        stored: &Repository,
         after: Option<&str>,
         limit: usize,
     ) -> Result<Option<Vec<String>>, StorageError> {
         let first = self.names.partition_point(|name| Some(name.as_str()) <= after);
         let mut page: Vec<_> = self.names[first..].iter().take(limit).cloned().collect();
         if self.error.is_some() {
-            if self.names.is_empty() && registry.tags(repository, None, 1)?.is_empty() {
+            if self.names.is_empty() && stored.tags(None, 1)?.is_empty() {
                 return Ok(None);
             }
-            page.extend(registry.tags(repository, after, limit)?.into_iter().map(String::from));
+            page.extend(stored.tags(after, limit)?.into_iter().map(String::from));
             page.sort();
             page.dedup();
             page.truncate(limit);

@@ -14,6 +14,7 @@ use super::{BEGINS_WITHIN, Cached, Fetcher};
 use crate::http::error::HttpError;
 use crate::http::request::{header, query};
 use crate::http::route::Route;
+use crate::http::view::Repository;
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::oci::extract::Reference;
 use crate::oci::{self, tags};
@@ -157,11 +158,10 @@ impl CachedPull {
     async fn tags(&self) -> Result<HttpResponse, HttpError> {
         let Self { fetcher, request, cached } = self;
         let listing = fetcher.list(cached, None).await;
-        let (name, error) = (cached.repository.clone(), listing.error.clone());
-        let response =
-            tags::list_tags_by(&fetcher.0.oci, request, &cached.repository, move |registry, after, limit| {
-                listing.page(registry, &name, after, limit)
-            });
+        let (stored, error) = (Repository::of(request)?, listing.error.clone());
+        let response = tags::list_tags_by(&fetcher.0.oci, request, &cached.repository, move |after, limit| {
+            listing.page(&stored, after, limit)
+        });
         match (response.await, error) {
             (Err(unknown), Some(error)) if unknown.status_code() == StatusCode::NOT_FOUND && !error.is_missing() => {
                 Err(error.into())

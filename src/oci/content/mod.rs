@@ -99,7 +99,7 @@ impl Content<'_> {
     pub(super) async fn read(&self, oci: &Oci) -> Result<Bytes, HttpError> {
         if self.inline {
             // It was in the repository a moment ago, but may have been deleted since. A retry will tell.
-            let body = oci.consensus.registry().body(&self.digest)?;
+            let body = oci.inline_body(&self.digest)?;
             return body.ok_or_else(|| HttpError::unavailable("the content was just deleted"));
         }
         let pieces = oci.blobs.read(&self.digest, self.size, 0..self.size).await?;

@@ -1,5 +1,6 @@
 //! Who may do what: accounts, access tokens and access rules, on real nodes.
 
+mod hidden;
 mod https;
 mod records;
 

@@ -1,0 +1,210 @@
+//! The state as one client may see it. Handlers and pages have no other way to read repositories, so they cannot forget
+//! to check a permission (invariant I35).
+
+mod blocks;
+mod repository;
+
+use std::sync::Arc;
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, web};
+use flotilla_raft::rules::Quota;
+use flotilla_raft::{Change, Place, Registry, RepositoryName, RepositorySize};
+use flotilla_storage::StorageError;
+
+use super::error::{Code, HttpError};
+use super::guard::Guard;
+use super::request::client;
+use crate::access::Client;
+use crate::documents::access::{AccessRules, Permission};
+use crate::documents::in_force::InForce;
+use crate::documents::retention::RetentionRules;
+pub(crate) use blocks::VisibleBlocks;
+pub(crate) use repository::Repository;
+
+/// How many repositories are read at a time, once some have been left out.
+const SCAN: usize = 1000;
+
+/// What the sender of a request may read. Cheap to clone. As with [`Registry`], lists must be read on a blocking thread.
+#[derive(Clone)]
+pub(crate) struct View {
+    client: Arc<Client>,
+    registry: Registry,
+    documents: InForce,
+}
+
+/// A batch of changes, without those that the client may not see.
+pub(crate) struct VisibleChanges {
+    pub(crate) changes: Vec<(Place, Change)>,
+    /// Where the batch ends; `None` if there were no changes at all.
+    pub(crate) end: Option<Place>,
+    /// Whether more changes may follow in the state.
+    pub(crate) is_full: bool,
+}
+
+impl View {
+    /// The view of the client that sent a request.
+    ///
+    /// # Errors
+    /// 500 if the guard has not identified it.
+    pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
+        let guard = guard(request)?;
+        let registry = guard.consensus().registry().clone();
+        Ok(Self { client: client(request)?, registry, documents: guard.access().documents().clone() })
+    }
+
+    /// The client that this view belongs to.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Whether the client may pull from a repository.
+    pub(crate) fn sees(&self, name: &RepositoryName) -> bool {
+        self.client.may(Permission::Pull, Some(name))
+    }
+
+    /// A repository, whether it exists or not; `None` if the client may not pull from it.
+    pub(crate) fn repository(&self, name: RepositoryName) -> Option<Repository> {
+        self.sees(&name).then(|| Repository::new(self.registry.clone(), name))
+    }
+
+    /// The whole state.
+    ///
+    /// # Errors
+    /// 403 without the permission `audit`.
+    pub(crate) fn everything(&self) -> Result<Registry, HttpError> {
+        if self.client.may(Permission::Audit, None) {
+            return Ok(self.registry.clone());
+        }
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this needs the permission audit"))
+    }
+
+    /// The first repository after `after` that is wanted.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn next_repository(
+        &self,
+        after: Option<&RepositoryName>,
+        is_wanted: impl Fn(&RepositoryName) -> bool,
+    ) -> Result<Option<Repository>, StorageError> {
+        let mut found = self.names(after.map(RepositoryName::as_str), 1, |name| is_wanted(name) && self.sees(name))?;
+        Ok(found.pop().map(|name| Repository::new(self.registry.clone(), name)))
+    }
+
+    /// Up to `limit` names of repositories after `after`. An access token for the catalog names no repository, so only the
+    /// access rules decide.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn catalog(&self, after: Option<&str>, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
+        self.names(after, limit, |name| self.client.is_permitted(Permission::Pull, Some(name)))
+    }
+
+    fn names(
+        &self,
+        after: Option<&str>,
+        limit: usize,
+        is_listed: impl Fn(&RepositoryName) -> bool,
+    ) -> Result<Vec<RepositoryName>, StorageError> {
+        let read = |last: Option<&RepositoryName>, count| {
+            self.registry.repositories(last.map(RepositoryName::as_str).or(after), count)
+        };
+        first_listed(limit, read, is_listed)
+    }
+
+    /// Up to `limit` repositories after `after`, with their sizes.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn repository_sizes(
+        &self,
+        after: Option<&RepositoryName>,
+        limit: usize,
+    ) -> Result<Vec<(RepositoryName, RepositorySize)>, StorageError> {
+        let read = |last: Option<&(RepositoryName, RepositorySize)>, count| {
+            self.registry.repository_sizes(last.map(|(name, _)| name).or(after), count)
+        };
+        first_listed(limit, read, |(name, _)| self.sees(name))
+    }
+
+    /// What the client may see of the next `limit` changes.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn changes(&self, after: Place, limit: usize) -> Result<VisibleChanges, StorageError> {
+        let mut changes = self.registry.changes(after, limit)?;
+        let end = changes.last().map(|(place, _)| *place);
+        let is_full = changes.len() == limit;
+        changes.retain(|(_, change)| self.sees(&change.repository));
+        Ok(VisibleChanges { changes, end, is_full })
+    }
+
+    /// How many bytes of a quota on a repository are used. That includes other repositories, so it is `None` unless the
+    /// quota limits this client, or the client may audit.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn used_bytes(&self, quota: &Quota, repository: &RepositoryName) -> Result<Option<u64>, StorageError> {
+        let may_know = self.client.may(Permission::Audit, None) || self.client.may(Permission::Push, Some(repository));
+        may_know.then(|| self.registry.used_bytes(quota, repository)).transpose()
+    }
+
+    /// The access rules; `None` unless the client may audit.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn access_rules(&self) -> Result<Option<Arc<AccessRules>>, StorageError> {
+        self.client.may(Permission::Audit, None).then(|| self.documents.access(&self.registry)).transpose()
+    }
+
+    /// The retention rules in force. Unreadable ones delete nothing.
+    pub(crate) fn retention(&self) -> Arc<RetentionRules> {
+        self.documents.retention(&self.registry).unwrap_or_default().content
+    }
+
+    /// The names of this registry in the settings.
+    pub(crate) fn registry_names(&self) -> Vec<String> {
+        self.documents.settings(&self.registry).map(|settings| settings.registry_names.clone()).unwrap_or_default()
+    }
+}
+
+fn guard(request: &HttpRequest) -> Result<&web::Data<Guard>, HttpError> {
+    request.app_data().ok_or_else(HttpError::internal)
+}
+
+/// The first `limit` rows that are listed. `read` returns a number of rows after the given one.
+fn first_listed<Row: Clone>(
+    limit: usize,
+    read: impl Fn(Option<&Row>, usize) -> Result<Vec<Row>, StorageError>,
+    is_listed: impl Fn(&Row) -> bool,
+) -> Result<Vec<Row>, StorageError> {
+    let mut found = Vec::new();
+    let mut last = None;
+    let mut count = limit;
+    while found.len() < limit {
+        let rows = read(last.as_ref(), count)?;
+        let is_all = rows.len() < count;
+        last = rows.last().cloned();
+        found.extend(rows.into_iter().filter(&is_listed));
+        if is_all {
+            break;
+        }
+        // A client that may see few of many repositories would otherwise cause a scan for each of them.
+        count = limit.max(SCAN);
+    }
+    found.truncate(limit);
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_filled_across_long_runs_of_hidden_rows() {
+        let read = |last: Option<&usize>, count| Ok((last.map_or(0, |last| last + 1)..5000).take(count).collect());
+        let listed = |limit| first_listed(limit, read, |row| row % 2100 == 0).unwrap();
+        assert_eq!([listed(0), listed(2), listed(9)], [vec![], vec![0, 2100], vec![0, 2100, 4200]]);
+    }
+}

@@ -1,0 +1,36 @@
+//! The few rows of the state that handlers read without a client's view, because they belong to no repository.
+
+use actix_web::http::StatusCode;
+use bytes::Bytes;
+use flotilla_storage::{Digest, StorageError};
+
+use super::Oci;
+use crate::http::error::{Code, HttpError};
+
+impl Oci {
+    /// Checks that a manifest may be sent to a client.
+    ///
+    /// # Errors
+    /// 403 with the reason if it is blocked.
+    pub(crate) fn check_not_blocked(&self, digest: &Digest) -> Result<(), HttpError> {
+        let registry = self.consensus.registry();
+        let Some(name) = registry.blocked_by(digest)? else { return Ok(()) };
+        // If a block cannot be read, the refusal only lacks its reason.
+        let blocks = self.in_force.blocks(registry).unwrap_or_default();
+        let reason = blocks.all.iter().find(|block| block.name == name.name()).map_or("", |block| &block.reason);
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, format!("this image is blocked ({name}): {reason}")))
+    }
+
+    /// The oldest revision that can still be read.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn oldest_revision(&self) -> Result<u64, StorageError> {
+        self.consensus.registry().history_floor()
+    }
+
+    /// The bytes of small content that has been found in a repository.
+    pub(super) fn inline_body(&self, digest: &Digest) -> Result<Option<Bytes>, StorageError> {
+        self.consensus.registry().body(digest)
+    }
+}
