@@ -1,4 +1,4 @@
-//! HTTP tests against a real cluster of three nodes. Tests of a case from the field begin with its number.
+//! HTTP tests against a real cluster of three nodes.
 
 mod access;
 mod admission;
@@ -57,6 +57,7 @@ mod stand_in;
 mod standalone;
 mod surface;
 mod tags;
+mod tooling;
 mod uploads;
 mod upstreams;
 mod values;

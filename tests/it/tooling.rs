@@ -1,0 +1,74 @@
+//! The way in which tests are built and run: they test what is shipped, and none can hang.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// Features that only test builds have. Each adds functions that the product does not call, or only changes how fast a
+/// pattern is matched.
+const ONLY_IN_TESTS: [(&str, &[&str]); 4] = [
+    ("aho-corasick", &["default"]),
+    ("hyper", &["server"]),
+    ("regex-automata", &["dfa-build", "dfa-search", "nfa", "perf"]),
+    ("tokio", &["test-util"]),
+];
+
+/// The features of each package, by its name and version, if cargo selects packages with these arguments.
+fn features(arguments: &[&str]) -> Result<BTreeMap<String, BTreeSet<String>>> {
+    let output = Command::new(env!("CARGO"))
+        .current_dir(ROOT)
+        .args(["tree", "--locked", "--no-default-features", "--prefix", "none", "--format", "{p}|{f}"])
+        .args(arguments)
+        .output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let mut found = BTreeMap::<String, BTreeSet<String>>::new();
+    for line in std::str::from_utf8(&output.stdout)?.lines().filter(|line| !line.is_empty()) {
+        let (package, features) = line.trim_end_matches(" (*)").split_once('|').context("features")?;
+        found.entry(package.to_owned()).or_default().extend(features.split_terminator(',').map(str::to_owned));
+    }
+    Ok(found)
+}
+
+#[test]
+fn tests_and_releases_build_the_dependencies_with_the_same_features() -> Result<()> {
+    let shipped = features(&["--package", "flotilla", "--edges", "normal,no-proc-macro"])?;
+    let tested = features(&["--workspace", "--edges", "normal,dev,no-proc-macro"])?;
+    ensure!(shipped.keys().any(|package| package.starts_with("serde_json ")), "{shipped:?}");
+    let mut differences = Vec::new();
+    for (package, features) in &shipped {
+        let accepted = ONLY_IN_TESTS.iter().find(|(name, _)| package.split(' ').next() == Some(name));
+        let accepted = accepted.map_or(&[][..], |(_, features)| features);
+        let added = tested[package].difference(features).filter(|feature| !accepted.contains(&feature.as_str()));
+        differences.extend(added.map(|feature| format!("{package}: {feature}")));
+    }
+    ensure!(differences.is_empty(), "only tests have these features; turn them on in Cargo.toml: {differences:#?}");
+    Ok(())
+}
+
+/// Runs a script in the place of a test program, with a limit of one second. Returns its status and output.
+fn limited(script: &str) -> Result<(Option<i32>, String)> {
+    let folder = tempfile::tempdir()?;
+    fs::create_dir(folder.path().join("deps"))?;
+    let program = folder.path().join("deps/sh");
+    symlink("/bin/sh", &program)?;
+    let mut command = Command::new(format!("{ROOT}/tests/tools/time-limit"));
+    let output = command.arg(program).args(["-c", script]).env("TEST_TIME_LIMIT", "1").output()?;
+    Ok((output.status.code(), String::from_utf8(output.stdout)?))
+}
+
+#[test]
+fn a_test_that_hangs_is_ended_and_named() -> Result<()> {
+    for start in ["echo 'test a::b has been running for over 60 seconds'", "printf 'test a::b ... '"] {
+        let (status, said) = limited(&format!("{start}; exec sleep 100"))?;
+        ensure!(status == Some(1) && said.contains("test a::b has not ended"), "{said}");
+    }
+    let script = "echo 'test a::b has been running for over 0 seconds\ntest a::b ... FAILED'; sleep 3; exit 101";
+    let (status, said) = limited(script)?;
+    ensure!(status == Some(101) && said.ends_with("test a::b ... FAILED\n"), "{status:?} {said}");
+    Ok(())
+}
