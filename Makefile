@@ -7,7 +7,7 @@ RELEASE := $(TARGET_DIR)/release
 timed = @echo '$(1)'; start=$$(date +%s); $(1) && echo "$$(($$(date +%s) - start)) s: $(1)"
 
 .DEFAULT_GOAL := help
-.PHONY: help dev test check tools setup fix conformance fuzz simulate chaos bench image release pictures manifests deploy-check clean
+.PHONY: help dev test unit check tools setup fix conformance fuzz simulate chaos bench image release pictures manifests deploy-check clean
 # Only one cargo at a time: they share a target directory, and tests start real clusters.
 .NOTPARALLEL:
 
@@ -23,14 +23,20 @@ dev: ## Build Flotilla and run three nodes on this machine (ARGS='--nodes 5 --po
 test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
 # The backtrace of an error shows little but the async runtime, and pushes the message out of a shortened log.
 test: export RUST_LIB_BACKTRACE = 0
-test: check ## Run all checks and tests, as CI does. Never edits files
+test: check tools ## Run all checks and tests, as CI does. Never edits files
 # This also builds the program that the tests start.
 	$(call timed,cargo test --workspace --no-default-features --locked)
 
-check: tools ## Check formatting, licences and lints (the fast part of `make test`)
+unit: ## Run the tests that start no process
+	$(call timed,cargo test --workspace --lib --no-default-features --locked)
+
+check: ## Check formatting, licences, lints and the documentation of the code (the fast part of `make test`)
+	.ci/linters
 	cargo fmt --all --check
+	.ci/lint-scripts
 	PATH="$(abspath $(TARGET_DIR))/tools:$$PATH" cargo deny --locked check licenses bans sources
 	$(call timed,cargo clippy --workspace --all-targets --no-default-features --locked -- -D warnings)
+	$(call timed,RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --document-private-items --no-default-features --locked)
 
 tools: ## Install missing programs that the tests need (NO_INSTALL=1: only report them)
 	$(call timed,.ci/tools)
@@ -61,10 +67,16 @@ simulate: ## Run clusters in simulated time until a seed fails or you stop it (A
 
 CHAOS := cargo run --release --locked --package chaos-tests --
 
-chaos: ## Run all fault tests on the release build. Takes about two hours
-	cargo build --release --workspace --locked
+chaos: tools ## Run all fault tests on the release build. Takes about two hours
+# Without --workspace, the program has the features of a release.
+	cargo build --release --locked --bin flotilla
+	tests/tools/build-release 0.11.0 oldest
+	tests/tools/build-release 0.12.0 0.12.0
+	FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla cargo test --workspace --no-default-features --locked --test it release_0_11 -- --ignored
 	$(CHAOS) run --minutes 60
 	$(CHAOS) upgrade
+	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/oldest/flotilla $(CHAOS) upgrade
+	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.12.0/flotilla $(CHAOS) upgrade
 	$(CHAOS) kill-leader --times 20
 	$(CHAOS) handover --times 20
 	$(CHAOS) kill-all --times 20
@@ -100,7 +112,7 @@ chaos: ## Run all fault tests on the release build. Takes about two hours
 	cargo build --release --locked --workspace --features planted-bugs
 	mv $(RELEASE)/flotilla $(TARGET_DIR)/flotilla-with-bugs
 	$(RELEASE)/simulation planted
-	cargo build --release --locked --workspace
+	cargo build --release --locked --bin flotilla
 	$(CHAOS) planted $(TARGET_DIR)/flotilla-with-bugs
 
 bench: ## Show where the benchmarks are documented
@@ -111,7 +123,7 @@ image: ## Build a container image with buildah: target/image/*.tar
 
 release: ## Build the files of a release for x86-64 and arm64, and start each of them: target/release-files/
 	.ci/tools --release
-	cargo build --release --workspace --bin chaos-tests --locked
+	cargo build --release --package chaos-tests --locked
 	deploy/release
 
 pictures: tools ## Take the pictures of the README: two web pages and a terminal session

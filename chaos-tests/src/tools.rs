@@ -25,7 +25,7 @@ pub fn find<const N: usize>(names: [&str; N]) -> anyhow::Result<Option<[PathBuf;
     Ok(None)
 }
 
-/// The program of release 0.11.0: `$FORMER_RELEASE`, else the one that `make tools` has built.
+/// The program of release 0.12.1: `$FORMER_RELEASE`, else the one that `make tools` has built.
 ///
 /// # Errors
 /// It is absent in CI.
@@ -34,4 +34,14 @@ pub fn former() -> anyhow::Result<Option<PathBuf>> {
         Some(named) => Ok(Some(PathBuf::from(named))),
         None => Ok(find(["former/flotilla"])?.map(|[program]| program)),
     }
+}
+
+/// The program of release 0.11.0, the oldest one whose options and documents must keep working.
+///
+/// # Errors
+/// `make chaos` has not built it.
+pub fn oldest() -> anyhow::Result<PathBuf> {
+    let program = folder().unwrap_or_default().join("oldest/flotilla");
+    ensure!(program.is_file(), "release 0.11.0 is absent: run `tests/tools/build-release 0.11.0 oldest`");
+    Ok(program)
 }

@@ -1,6 +1,6 @@
 //! What was released lasts. `releases.toml` names the commit of each release, and the golden files there are still those
 //! of today. That they can still be read is tested beside the code that reads them (`raft/src/wire_tests.rs`).
-//! Configurations and documents that release 0.11.0 accepted mean the same today, and old scripts still run.
+//! Configurations and documents that earlier releases accepted mean the same today, and old scripts still run.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -129,10 +129,19 @@ const ASKED: [&str; 4] = [
     "/v2/ghcr/team/app/manifests/v1",
 ];
 
-/// Each configuration and set of documents in `tests/surface/accepted`, first with release 0.11.0, then with today's.
 #[test]
 fn what_the_last_release_accepted_means_the_same_today() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+    tools::former()?.map_or(Ok(()), |former| all_mean_the_same(&former))
+}
+
+#[test]
+#[ignore = "needs release 0.11.0, which `make chaos` builds"]
+fn what_release_0_11_accepted_means_the_same_today() -> Result<()> {
+    all_mean_the_same(&tools::oldest()?)
+}
+
+/// Each configuration and set of documents in `tests/surface/accepted`, first with an earlier release, then with today's.
+fn all_mean_the_same(former: &Path) -> Result<()> {
     let cases: Vec<PathBuf> = fs::read_dir(root().join("tests/surface/accepted"))?
         .map(|entry| Ok(entry?.path()))
         .filter(|path| path.as_ref().is_ok_and(|path: &PathBuf| path.extension().is_some_and(|it| it == "toml")))
@@ -140,7 +149,7 @@ fn what_the_last_release_accepted_means_the_same_today() -> Result<()> {
     ensure!(cases.len() >= 10, "{cases:?}");
     let compared = cases.iter().map(async |case| {
         let name = case.file_stem().unwrap_or_default().to_string_lossy();
-        means_the_same(case, &former).await.with_context(|| format!("tests/surface/accepted/{name}"))
+        means_the_same(case, former).await.with_context(|| format!("tests/surface/accepted/{name}"))
     });
     RUNTIME.block_on(try_join_all(compared)).map(drop)
 }
