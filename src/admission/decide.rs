@@ -200,9 +200,7 @@ pub(crate) struct Known {
     pub(super) repository: Option<RepositoryName>,
     /// The digest in the reference, or else the one that its tag points at.
     pub(super) digest: Option<Digest>,
-    /// The tag that denials and requirements consider: none if there is a digest, because the tag could be wrong.
-    tag: Option<Tag>,
-    /// The tag that approvals consider: with a digest, only if it has ever pointed at this digest.
+    /// The tag that approvals and denials consider: with a digest, only if it has ever pointed at this digest.
     proven_tag: Option<Tag>,
     /// Whether the reference contains the digest, or will contain it after pinning.
     is_pinned: bool,
@@ -247,12 +245,10 @@ pub(crate) fn decide_pod(
         text: text.to_owned(),
     };
     let mut subject = Subject { namespace: namespace.to_owned(), is_template: false, now_ms, images: vec![image] };
-    let (mut pins, as_written) = pin(facts, policies, &subject)?;
+    let (mut pins, _) = pin(facts, policies, &subject)?;
     let text = pins.pop().map_or_else(|| text.to_owned(), |(_, pinned)| pinned);
     subject.images.iter_mut().for_each(|image| image.text.clone_from(&text));
-    let mut decision = decide(facts, policies, &subject)?;
-    decision.findings.extend(as_written.findings);
-    Ok((decision, text))
+    Ok((decide(facts, policies, &subject)?, text))
 }
 
 /// Whether a policy pins the images in pods or in templates, as given by `wanted`.
@@ -261,8 +257,7 @@ fn is_pinned(policies: &[Policy], subject: &Subject, wanted: Pin) -> bool {
     policies.iter().any(|policy| pins(policy) && policy.selects(&subject.namespace))
 }
 
-/// Returns the images to pin, each with its new text, and the objections to them as they are written now. These have to
-/// be reported now, because the new text no longer shows that a tag was used.
+/// Returns the images to pin, each with its new text, and the objections to them as they are written now.
 pub(crate) fn pin(
     facts: &dyn Facts,
     policies: &[Policy],
@@ -270,8 +265,7 @@ pub(crate) fn pin(
 ) -> Result<(Vec<(Image, String)>, Decision), StorageError> {
     let mut decision = judge(facts, policies, subject, true)?;
     let pins = is_pinned(policies, subject, if subject.is_template { Pin::Templates } else { Pin::Pods });
-    // A template is only pinned if its pods would be allowed. With a digest, the pods would no longer show that a
-    // denied tag was used.
+    // A template is only pinned if its pods would be allowed. Otherwise, moving the tag to a fix would not help them.
     let as_pods = match subject.is_template && pins {
         true => judge(facts, policies, &Subject { is_template: false, ..subject.clone() }, true)?.findings,
         false => decision.findings.clone(),
@@ -354,19 +348,19 @@ pub(super) fn known(
         Err(invalid) => return Ok(Err(invalid)),
     };
     let repository = facts.rules().repository_of(&reference.registry, &reference.repository);
-    let (mut digest, mut tag, mut proven_tag) = (reference.digest, reference.tag.clone(), reference.tag.clone());
+    let mut digest = reference.digest;
+    let mut proven_tag = reference.tag.clone();
     if let (Some(digest), Some(asked)) = (&reference.digest, &reference.tag) {
         let is_proven = match &repository {
             Some(repository) => facts.tag_was(repository, asked, digest)?,
             None => false,
         };
-        tag = None;
         proven_tag = proven_tag.filter(|_| is_proven);
     }
     let mut is_pinned = digest.is_some();
     let mut time_ms = None;
     if let Some(repository) = &repository {
-        if let (None, Some(tag)) = (&digest, &tag) {
+        if let (None, Some(tag)) = (&digest, &reference.tag) {
             digest = facts.tag(repository, tag)?;
             is_pinned = to_be_pinned && digest.is_some();
         }
@@ -385,7 +379,6 @@ pub(super) fn known(
         other_names,
         repository,
         digest,
-        tag,
         proven_tag,
         is_pinned,
         time_ms,
@@ -478,7 +471,7 @@ fn objections<'a>(
                 if objectionable(rule, known) =>
             {
                 let is_immutable = || {
-                    let tag = known.repository.as_ref().zip(known.tag.as_ref());
+                    let tag = known.repository.as_ref().zip(known.reference.tag.as_ref());
                     tag.is_some_and(|(repository, tag)| facts.rules().is_immutable(repository, tag))
                 };
                 let is_young =
@@ -522,8 +515,11 @@ pub(super) fn applies(rule: &CompiledRule, known: &Known) -> bool {
 /// Whether a denial or a requirement applies to an image, under any of its names.
 fn objectionable(rule: &CompiledRule, known: &Known) -> bool {
     let is_named = |pattern: &Pattern| known.names().any(|name| pattern.matches_name(name));
+    // Both consider every tag that an approval does. An image that claims a tag must meet its requirements even without a proof,
+    // which is often missing for images of other registries.
+    let tag = if matches!(rule.verb, CompiledVerb::Deny) { &known.proven_tag } else { &known.reference.tag };
     // The digest that the tag points at counts, too, because it is what would run.
-    let is_about = |pattern: &Pattern| matches(pattern, known.tag.as_ref(), known.digest.as_ref());
+    let is_about = |pattern: &Pattern| matches(pattern, tag.as_ref(), known.digest.as_ref());
     rule.images.iter().any(|pattern| is_about(pattern) && is_named(pattern))
 }
 

@@ -103,6 +103,26 @@ fn an_attestation_is_not_an_approval() -> Result<()> {
 }
 
 #[test]
+fn a_digest_after_the_tag_lifts_no_requirement() -> Result<()> {
+    on_registries_with(single(), async |origin, proxy, cluster| {
+        let it = Signing::on(cluster, &settings(&proxy.url, NAMES)).await?;
+        let rules = "[{images: ['**:v*'], verb: approve}, {images: ['**:v*'], verb: {require: {signed: [release]}}}]";
+        let head = "kind: policy\nname: releases\nmode: enforce\nnamespaces: [releases]\ndefault: deny";
+        it.client.apply(&format!("{head}\nrules: {rules}")).await?;
+        let (newer, _) = push_small(cluster, "app", "v1").await?;
+        let (cached, _) = push_small(origin, "tool", "v1").await?;
+        let moved = format!("{APP}@{}", it.digest);
+        let cached = format!("hub.example/tool:v1@{}", cached.digest);
+        for image in [APP, &moved, &format!("{APP}@{}", newer.digest), "hub.example/tool:v1", &cached] {
+            it.denies("releases", image, "it has no signature by release").await?;
+        }
+        it.key.sign(&it.client, "app", &it.digest).await?;
+        it.admits("releases", &moved).await?;
+        it.denies("releases", &format!("reg.example/app:v2@{}", it.digest), "no rule approves it").await
+    })
+}
+
+#[test]
 fn no_key_is_taken_from_the_bundle() -> Result<()> {
     signing(async |it| {
         Key::new()?.sign(&it.client, "app", &it.digest).await?;

@@ -74,6 +74,37 @@ fn a_template_whose_pods_get_digests_may_name_tags() {
     assert!(denied("pods", "reg.example/app:v1", false), "the webhook that pins has not seen it");
 }
 
+#[test]
+fn whatever_a_pattern_approves_gets_the_denials_and_requirements_with_that_pattern() {
+    let (a, b) = (digest('a'), digest('b'));
+    let endings = ["", ":v1", ":v9", ":live"].map(|tag| [tag.to_owned(), format!("{tag}@{a}"), format!("{tag}@{b}")]);
+    let names = ["reg.example/app", "quay.io/app"];
+    let texts =
+        Vec::from_iter(names.iter().flat_map(|name| endings.iter().flatten().map(move |end| format!("{name}{end}"))));
+    for pattern in ["**:v*", "**:live", "**:*", "**:latest", "**:live@sha256:a*", "**@sha256:*"] {
+        for verb in ["deny", "{require: {signed: [release]}}"] {
+            let rules = ["approve", verb].map(|verb| format!("- images: ['{pattern}']\n  verb: {verb}\n"));
+            let policies = policies(&[("mode: enforce\ndefault: deny\ntemplates: enforce\n".into(), rules.into())]);
+            for text in &texts {
+                let (pod, _) = decide_pod(&facts(), &policies, "prod", text, 0).unwrap();
+                let as_written =
+                    [false, true].map(|is_template| verdict(&policies, &subject(vec![text.clone()], is_template)).0);
+                assert!(!pod.is_allowed() && as_written == [false; 2], "{text} passes {verb} for {pattern}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_tag_without_a_proof_brings_its_requirements_but_not_its_denials() {
+    let is_allowed = |verb: &str| {
+        let rule = format!("- images: ['**:v*']\n  verb: {verb}\n");
+        let policies = policies(&[("mode: enforce\ndefault: approve\n".into(), vec![rule])]);
+        verdict(&policies, &subject(vec![format!("quay.io/app:v1@{}", digest('a'))], false)).0
+    };
+    assert_eq!(["{require: {signed: [release]}}", "deny"].map(is_allowed), [false, true]);
+}
+
 fn images() -> impl Strategy<Value = Vec<String>> {
     let (a, b) = (digest('a'), digest('b'));
     let texts = [
