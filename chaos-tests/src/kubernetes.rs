@@ -101,14 +101,22 @@ impl Kubernetes {
         // Kubelets may only do what they may in a real cluster.
         let others = [routing, "--authorization-mode=Node", "--enable-admission-plugins=NodeRestriction"];
         let mut kubernetes = Self::launch([etcd, api_server, kubectl], address, &others).await?;
-        let mut command = Command::new(manager);
-        command.arg("--kubeconfig").arg(kubernetes.kubeconfig());
-        command.arg("--service-account-private-key-file").arg(kubernetes.path("service-accounts.key"));
-        // The API server issued its own certificate, and stored it with the authority.
-        command.arg("--root-ca-file").arg(kubernetes.path("certificates/apiserver.crt"));
-        command.args(["--leader-elect=false", "--secure-port=0", CONTROLLERS]);
-        kubernetes.spawn("controller-manager", command)?;
+        kubernetes.start_controllers(&manager)?;
         Ok(kubernetes)
+    }
+
+    /// Starts this program as the controller manager.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub fn start_controllers(&mut self, manager: &Path) -> anyhow::Result<()> {
+        let mut command = Command::new(manager);
+        command.arg("--kubeconfig").arg(self.kubeconfig());
+        command.arg("--service-account-private-key-file").arg(self.path("service-accounts.key"));
+        // The API server issued its own certificate, and stored it with the authority.
+        command.arg("--root-ca-file").arg(self.path("certificates/apiserver.crt"));
+        command.args(["--leader-elect=false", "--secure-port=0", CONTROLLERS]);
+        self.spawn("controller-manager", command)
     }
 
     async fn launch(

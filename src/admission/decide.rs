@@ -289,6 +289,12 @@ pub(crate) fn pin(
     Ok((pinned, decision))
 }
 
+/// Whether pinning makes `pinned` of `text`, with any digest.
+pub(super) fn is_pin_of(pinned: &str, text: &str) -> bool {
+    let Some((name, _)) = pinned.split_once('@') else { return false };
+    if names_tag(text) { name == text } else { name.strip_suffix(":latest") == Some(text) }
+}
+
 /// Whether a reference without a digest contains a tag.
 fn names_tag(text: &str) -> bool {
     text.rsplit_once('/').map_or(text, |(_, last)| last).contains(':')

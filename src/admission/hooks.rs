@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::answer;
 use super::decide::{Decision, Effect, Facts, Subject, decide, pin};
 use super::metrics::{self, ALLOWED, Answered, DENIED, FAILED, UNREGULATED};
-use super::review::{Head, HeadOfRequest, Review, Unreadable};
+use super::review::{Head, HeadOfRequest, Pinning, Review, Unreadable};
 use crate::documents::policy::Policy;
 
 /// The two webhooks.
@@ -86,7 +86,7 @@ pub(crate) fn answer(webhook: Webhook, grounds: &Grounds<'_>, body: &[u8]) -> Re
     let (mut response, decision, mode) = match &grounds.refusal {
         _ if subject.images.is_empty() => (answer::allowed(&request.uid), ALLOWED, "none"),
         Some(refusal) => (refused(webhook, &request.uid, refusal), FAILED, "none"),
-        None => judged(webhook, grounds, &request.uid, &subject, review.is_fixed)?,
+        None => judged(webhook, grounds, &request.uid, &subject, review.pinning)?,
     };
     if let Some(place) = missing_template
         && webhook == Webhook::Validate
@@ -125,13 +125,16 @@ fn judged(
     grounds: &Grounds<'_>,
     uid: &str,
     subject: &Subject,
-    is_fixed: bool,
+    Pinning { is_fixed, kept }: Pinning,
 ) -> Result<(AdmissionResponse, &'static str, &'static str), StorageError> {
     let Grounds { facts, policies, .. } = *grounds;
     match webhook {
-        Webhook::Mutate if is_fixed => Ok((answer::allowed(uid), ALLOWED, "none")),
+        Webhook::Mutate if is_fixed && kept.is_empty() => Ok((answer::allowed(uid), ALLOWED, "none")),
         Webhook::Mutate => {
-            let (pins, decision) = pin(facts, policies, subject)?;
+            let mut open = subject.clone();
+            open.images.retain(|image| !is_fixed && !kept.contains_key(image));
+            let (mut pins, decision) = pin(facts, policies, &open)?;
+            pins.extend(kept);
             let response = answer::patched(uid, &pins, &decision)
                 .unwrap_or_else(|error| answer::denied(uid, &format!("the response cannot be created: {error}")));
             let counted = if decision.is_unregulated() { UNREGULATED } else { ALLOWED };

@@ -1,7 +1,7 @@
 //! Parses requests of the API server (`admission.k8s.io/v1`), and finds the images in them.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use kube::core::admission::Operation;
@@ -9,7 +9,7 @@ use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::decide::Image;
+use super::decide::{Image, is_pin_of};
 use crate::documents::images::ImageRules;
 
 const API_VERSION: &str = "admission.k8s.io/v1";
@@ -53,10 +53,19 @@ pub(crate) struct Review {
     pub(crate) images: Vec<Image>,
     /// Whether the object contains a pod template, and is not a pod.
     pub(crate) is_template: bool,
-    /// Whether its images cannot be replaced.
-    pub(crate) is_fixed: bool,
+    pub(crate) pinning: Pinning,
     /// Where the object should have a pod template according to the settings, if it is missing there.
     pub(crate) missing_template: Option<String>,
+}
+
+/// What the object itself says about replacing its images.
+#[derive(Debug, Default)]
+pub(crate) struct Pinning {
+    /// Whether its tags must stay as they are written.
+    pub(crate) is_fixed: bool,
+    /// The images that were pinned in a field that cannot change, and are written by their tags again, each with its stored text.
+    /// With any other text, the API server would refuse the update.
+    pub(crate) kept: BTreeMap<Image, String>,
 }
 
 /// The request, without its objects.
@@ -121,19 +130,20 @@ impl Review {
             let reason = error.to_string();
             denied(format!("the request is invalid: {}", reason.split(" at line ").next().unwrap_or_default()))
         })?;
-        let nothing =
-            |request| Self { request, images: Vec::new(), is_template: false, is_fixed: true, missing_template: None };
+        let nothing = |request| Self {
+            request,
+            images: Vec::new(),
+            is_template: false,
+            pinning: Pinning::default(),
+            missing_template: None,
+        };
         let Some(place) = pod_spec(&request, rules) else { return Ok(nothing(request)) };
         let object = object.ok_or_else(|| denied("the request has no object".into()))?;
-        let known: BTreeSet<(&str, String)> = match request.operation {
-            // Images that the object already has must not prevent other changes to it.
-            Operation::Update => {
-                let before = old.map(|old| images(old, &place.spec)).transpose().map_err(&denied)?.flatten();
-                let before = before.unwrap_or_default();
-                before.into_iter().map(|(list, image)| (list, image.text)).collect()
-            }
-            _ => BTreeSet::new(),
-        };
+        let old = old.filter(|_| request.operation == Operation::Update);
+        let before =
+            old.map(|old| images(old, &place.spec)).transpose().map_err(&denied)?.flatten().unwrap_or_default();
+        // Images that the object already has must not prevent other changes to it.
+        let known: BTreeSet<_> = before.iter().map(|(list, image)| (*list, image.text.clone())).collect();
         let found = match images(object, &place.spec).map_err(&denied)? {
             Some(found) => found,
             None if place.is_configured => {
@@ -149,15 +159,38 @@ impl Review {
                 images.len()
             )));
         }
-        Ok(Self {
-            images,
-            is_template: place.is_template,
-            // Only pods can be mirror pods.
-            is_fixed: !place.is_template && at(object, MIRROR_ANNOTATION).is_some(),
-            missing_template: None,
-            request,
-        })
+        // A controller compares the template with the one that it wrote. If they differ, it writes another object, without end.
+        let is_fixed = if place.is_template { has_controller(object) } else { at(object, MIRROR_ANNOTATION).is_some() };
+        let pinning = Pinning { is_fixed, kept: kept(&request.resource, &before, &images) };
+        Ok(Self { images, is_template: place.is_template, pinning, missing_template: None, request })
     }
+}
+
+/// Whether another object manages this one, as a Deployment does with its ReplicaSets.
+fn has_controller(object: &RawValue) -> bool {
+    #[derive(Deserialize)]
+    struct Owner {
+        controller: Option<bool>,
+    }
+    let owners = at(object, "/metadata/ownerReferences");
+    let owners = owners.and_then(|owners| serde_json::from_str::<Vec<Owner>>(owners.get()).ok());
+    owners.into_iter().flatten().any(|owner| owner.controller == Some(true))
+}
+
+/// See [`Pinning::kept`].
+fn kept(resource: &Resource, before: &[(&str, Image)], images: &[Image]) -> BTreeMap<Image, String> {
+    let is_immutable = |list: &str| match (resource.group.as_str(), resource.resource.as_str()) {
+        ("batch", "jobs") => true,
+        ("", "pods") => matches!(list, "ephemeralContainers" | "volumes"),
+        _ => false,
+    };
+    let stored = before.iter().filter(|(list, _)| is_immutable(list));
+    let stored: BTreeMap<_, _> = stored.map(|(_, image)| (&image.pointer, &image.text)).collect();
+    let keep = |image: &Image| {
+        let text = stored.get(&image.pointer).filter(|text| is_pin_of(text, &image.text))?;
+        Some((image.clone(), (*text).clone()))
+    };
+    images.iter().filter_map(keep).collect()
 }
 
 /// The most important fields of a body, for when the rest is invalid or takes too long.
@@ -383,6 +416,47 @@ mod tests {
         assert_eq!(fields(&sub).len(), 4);
         assert!(fields(&review(("", "pods", None), "UPDATE", pod.clone(), pod.clone())).is_empty());
         assert!(fields(&review(("", "pods", Some("status")), "UPDATE", pod, Value::Null)).is_empty());
+    }
+
+    #[test]
+    fn only_a_template_with_a_controller_keeps_its_tags() {
+        let is_fixed = |group, resource, owners: Value| {
+            let object = json!({ "metadata": { "ownerReferences": owners }, "spec": { "template": { "spec": {} } } });
+            parse(&review((group, resource, None), "CREATE", object, Value::Null)).unwrap().pinning.is_fixed
+        };
+        let controlled = || json!([{ "kind": "ConfigMap" }, { "kind": "Database", "controller": true }]);
+        for (group, resource) in [("apps", "statefulsets"), ("batch", "jobs"), ("argoproj.io", "rollouts")] {
+            assert!(is_fixed(group, resource, controlled()), "{resource}");
+            assert!(!is_fixed(group, resource, json!([{ "controller": false }])), "{resource}");
+            assert!(!is_fixed(group, resource, Value::Null), "{resource}");
+        }
+        assert!(!is_fixed("", "pods", controlled()));
+    }
+
+    #[test]
+    fn a_digest_is_kept_only_where_the_same_tag_is_written_into_an_immutable_field() {
+        let kept = |group, resource, old: &str, new: &str| {
+            let object = |image: &str| {
+                let spec =
+                    json!({ "containers": [{ "image": image }], "volumes": [{ "image": { "reference": image } }] });
+                if resource == "pods" {
+                    json!({ "spec": spec })
+                } else {
+                    json!({ "spec": { "template": { "spec": spec } } })
+                }
+            };
+            let kept =
+                parse(&review((group, resource, None), "UPDATE", object(new), object(old))).unwrap().pinning.kept;
+            assert!(kept.values().all(|text| text == old));
+            Vec::from_iter(kept.into_keys().map(|image| image.field))
+        };
+        assert_eq!(kept("batch", "jobs", "a:v1@sha256:0", "a:v1").len(), 2);
+        assert_eq!(kept("batch", "jobs", "r:5000/a:latest@sha256:0", "r:5000/a").len(), 2);
+        assert_eq!(kept("", "pods", "a:v1@sha256:0", "a:v1"), ["spec.volumes[0].image.reference"]);
+        for new in ["a:v2", "a", "b:v1", "a:v1@sha256:1"] {
+            assert!(kept("batch", "jobs", "a:v1@sha256:0", new).is_empty(), "{new}");
+        }
+        assert!(kept("apps", "deployments", "a:v1@sha256:0", "a:v1").is_empty());
     }
 
     /// C40

@@ -80,6 +80,85 @@ async fn under_a_real_api_server(kubernetes: &Kubernetes, cluster: &Cluster) -> 
     without_any_node(kubernetes, cluster).await
 }
 
+const PINNED_TEMPLATES: &str = "
+kind: settings
+registry_names: [reg.example]
+---
+kind: policy
+name: pinned
+mode: enforce
+namespaces: [prod-0]
+default: approve
+pin: templates
+templates: enforce
+rules: [{images: ['reg.example/**'], verb: {require: {digest: true}}}]
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pinned_templates_do_not_disturb_the_real_controllers() -> Result<()> {
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl", "kube-controller-manager"])?;
+    let Some([etcd, api_server, kubectl, manager]) = programs else { return Ok(()) };
+    let mut kubernetes = Kubernetes::start([etcd, api_server, kubectl]).await?;
+    kubernetes.start_controllers(&manager)?;
+    let cluster = Cluster::start(Options { nodes: 1, webhooks: true, ..Options::default() }).await?;
+    let result = under_real_controllers(&kubernetes, &cluster).await;
+    cluster.judged(result)
+}
+
+async fn under_real_controllers(kubernetes: &Kubernetes, cluster: &Cluster) -> Result<()> {
+    let (image, _) = push_small(cluster, "team/app", "v1").await?;
+    let at = On { kubernetes, namespace: "prod-0", digest: &image.digest };
+    done(kubernetes, &["create", "namespace", "flotilla"]).await?;
+    let service = ["create", "service", "externalname", "flotilla", "--external-name=localhost", "-n", "flotilla"];
+    done(kubernetes, &service).await?;
+    configure(kubernetes, cluster, 0).await?;
+    // A DaemonSet needs a machine. Its pods tolerate everything, so it need not be ready.
+    applied(kubernetes, "{apiVersion: v1, kind: Node, metadata: {name: machine}}").await?;
+    let older = ["Deployment", "StatefulSet", "DaemonSet", "CronJob"];
+    for kind in older {
+        is_done(&at.apply(&workload(kind)).await?)?;
+    }
+    for kind in &older[..3] {
+        at.has_pod(kind, OURS).await?;
+    }
+
+    cluster.client().apply(PINNED_TEMPLATES).await?;
+    is_done(&at.kubectl(&["rollout", "restart", "deployment,statefulset,daemonset"]).await?)?;
+    is_done(&at.kubectl(&["create", "job", "now", "--from=cronjob/w"]).await?)?;
+    is_done(&at.apply(&workload("Job")).await?)?;
+    // Without a kubelet, no pod becomes ready, and a StatefulSet waits for that before it replaces one.
+    is_done(&at.kubectl(&["delete", "pod", "w-0", "--ignore-not-found", "--wait=false"]).await?)?;
+    for kind in older.iter().chain(&["Job"]) {
+        at.has_pod(kind, &at.pinned()).await?;
+    }
+    let image = ".spec.template.spec.containers[0].image";
+    let sets = at.shown("replicasets", &format!("{{.items[*]{image}}}")).await?;
+    ensure!(sets == [OURS; 2].join(" "), "the ReplicaSets have {sets}");
+    ensure!(at.shown("job/now", &format!("{{{image}}}")).await? == OURS, "the Job of the CronJob was changed");
+
+    push_small(cluster, "team/app", "v1").await?;
+    is_done(&at.apply(&workload("Job")).await?)?;
+    ensure!(at.shown("job/w", &format!("{{{image}}}")).await? == at.pinned(), "the Job has another image");
+    Ok(())
+}
+
+/// A workload named `w`, whose pods have its kind as their label `of`.
+fn workload(kind: &str) -> Value {
+    let labels = json!({"of": kind});
+    let template = |restart: &str| {
+        let containers = json!([{"name": "a", "image": OURS}]);
+        let spec = json!({"restartPolicy": restart, "containers": containers, "tolerations": [{"operator": "Exists"}]});
+        json!({"metadata": {"labels": labels}, "spec": spec})
+    };
+    let job = json!({"template": template("Never")});
+    let (version, spec) = match kind {
+        "Job" => ("batch/v1", job),
+        "CronJob" => ("batch/v1", json!({"schedule": "0 0 * * *", "suspend": true, "jobTemplate": {"spec": job}})),
+        _ => ("apps/v1", json!({"selector": {"matchLabels": labels}, "template": template("Always")})),
+    };
+    json!({"apiVersion": version, "kind": kind, "metadata": {"name": "w"}, "spec": spec})
+}
+
 /// Has the API server call one node: the first through a Service, the others by URL.
 async fn configure(kubernetes: &Kubernetes, cluster: &Cluster, node: usize) -> Result<()> {
     let (files, ports) = cluster.webhooks()?;
@@ -134,6 +213,17 @@ impl On<'_> {
 
     fn pinned(&self) -> String {
         format!("{OURS}@{}", self.digest)
+    }
+
+    /// Waits until a controller has made a pod with this image for the [`workload`] of a kind.
+    async fn has_pod(&self, kind: &str, image: &str) -> Result<()> {
+        let path = format!("{{.items[?(@.metadata.labels.of==\"{kind}\")].spec.containers[0].image}}");
+        wait::until_ok(SEEN, &format!("the {kind} has a pod with {image}"), async || {
+            let images = self.shown("pods", &path).await?;
+            ensure!(images.split(' ').any(|other| other == image), "its pods have {images}");
+            Ok(())
+        })
+        .await
     }
 
     async fn pods(&self) -> Result<()> {
