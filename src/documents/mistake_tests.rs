@@ -40,6 +40,34 @@ fn what_can_have_no_effect_is_a_flaw_with_a_correction() {
 }
 
 #[test]
+fn a_field_without_a_value_is_a_flaw() {
+    let policy = |rule: &str| {
+        format!("kind: policy\nname: p\nmode: enforce\ndefault: approve\nrules:\n- images: ['**']\n{rule}")
+    };
+    let required = |field: &str| policy(&format!("  verb:\n    require:\n      digest: true\n      {field}"));
+    for (text, place) in [
+        (required("signed:\n      # - release"), "rules[0].verb.require.signed"),
+        (required("attested: ~"), "rules[0].verb.require.attested"),
+        (required("max_age: null"), "rules[0].verb.require.max_age"),
+        (required("attested: {type: vuln, by: [a], max_age: }"), "rules[0].verb.require.attested.max_age"),
+        (upstream("ca: "), "upstreams[0].ca"),
+        (format!("kind: robot\nname: ci\ntokens: [{{sha256: {}, expires: }}]", "0a".repeat(32)), "tokens[0].expires"),
+        (required("signed: NULL"), "rules[0].verb.require.signed"),
+        (required("<<: {signed: }"), "rules[0].verb.require.signed"),
+    ] {
+        let refusal = parse_all(&text).expect_err(&text).to_string();
+        assert!(refusal.contains(&format!("{place}: has no value")), "{text}: {refusal}");
+        parse_stored(&text).expect(&text);
+    }
+    for text in [policy("  verb: {require: }"), policy("  verb: {require: {digest: false}}"), required("exists:")] {
+        parse_all(&text).expect_err(&text);
+    }
+    for text in [policy("  name:\n  verb: deny"), policy("  verb:\n    deny:")] {
+        parse_all(&text).expect(&text);
+    }
+}
+
+#[test]
 fn errors_of_the_parser_name_their_cause() {
     for (text, said) in [
         ("kind: access\nrules: []\nkind: settings".to_owned(), "---: there is a second `kind` at line 3"),

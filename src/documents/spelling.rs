@@ -8,6 +8,26 @@ use crate::values::{duration, size, syntax};
 /// The level of the state from which on all nodes read every spelling that this release reads.
 const TOLERANT: u32 = 5;
 
+/// The only fields that may be written without a value, as when all entries of a list are commented out. Any other would be read
+/// as absent, so that a requirement or a limit would be gone although the document still shows it.
+const MAY_BE_EMPTY: [&str; 15] = [
+    "aliases",
+    "collect_untagged",
+    "digests",
+    "groups",
+    "immutable_tags",
+    "missing_content",
+    "quotas",
+    "registry_names",
+    "replicas",
+    "rules",
+    "rules.name",
+    "rules.verb.approve",
+    "rules.verb.deny",
+    "upstreams",
+    "workloads",
+];
+
 /// What the spelling of a valid document shows.
 #[derive(Default)]
 pub(super) struct Spelling {
@@ -36,11 +56,23 @@ impl Spelling {
             Value::Array(entries) => {
                 (0..).zip(entries).for_each(|(number, entry)| self.visit(&format!("{place}[{number}]"), field, entry));
             }
-            // A list without entries.
-            Value::Null if place == field => self.level = TOLERANT,
-            Value::Null | Value::Bool(_) => {}
+            Value::Null => self.look_at_empty(place, field),
+            Value::Bool(_) => {}
             Value::String(text) => self.look_at(place, field, text),
             Value::Number(number) => self.look_at(place, field, &number.to_string()),
+        }
+    }
+
+    fn look_at_empty(&mut self, place: &str, field: &str) {
+        let steps = Vec::from_iter(place.split('.').filter_map(|step| step.split('[').next()));
+        if !MAY_BE_EMPTY.contains(&steps.join(".").as_str()) {
+            self.flaw.get_or_insert_with(|| {
+                format!("{place}: has no value, so it has no effect: give it one, or remove it")
+            });
+        }
+        // A list without entries.
+        if place == field {
+            self.level = TOLERANT;
         }
     }
 

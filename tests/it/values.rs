@@ -266,6 +266,30 @@ async fn test_cases_may_come_from_windows_and_lie_in_a_git_repository() -> Resul
 }
 
 #[test]
+fn a_requirement_without_a_value_is_refused_unless_it_was_in_force() -> Result<()> {
+    on_cluster_with(one_node(), async |cluster| {
+        let policy = "kind: policy\nname: p\nmode: enforce\ndefault: approve\nrules:\n\
+                      - {images: ['**'], verb: {require: {digest: true, signed: }}}\n";
+        let flaw = "rules[0].verb.require.signed: has no value";
+        let client = cluster.client();
+        says(&refusal(cluster, "apply -f -", policy).await?, &[flaw])?;
+        client.send(Method::PUT, "/api/v1/documents", &[], policy.into()).await?.expect(&[400])?;
+
+        let restored = client.send(Method::PUT, "/api/v1/documents?restore=true", &[], policy.into()).await?;
+        let revision = restored.expect(&[200])?.json()["changes"][0]["revision"].clone();
+        says(&run(cluster, "apply -f -", &run(cluster, "get policy", "").await?).await?, &[flaw, "unchanged"])?;
+        run(cluster, "delete policy/p", "").await?;
+        run(cluster, &format!("rollback policy/p --to {revision}"), "").await?;
+        ensure!(may_run(&client, &format!("a@{}", image().digest), "prod").await?);
+        ensure!(!may_run(&client, "a:v1", "prod").await?);
+        until_ok(SOON, "it is reported", async || {
+            says(&run(cluster, "status", "").await.unwrap_or_else(|error| error.to_string()), &[flaw])
+        })
+        .await
+    })
+}
+
+#[test]
 fn an_unreadable_document_loosens_nothing_and_leaves_the_others_in_force() -> Result<()> {
     on_cluster_with(one_node(), async |cluster| {
         let client = cluster.client();
