@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
-use flotilla_raft::{Registry, RepositoryName};
+use flotilla_raft::{Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::documents::refused;
 use crate::documents::BLOCKS_LEVEL;
-use crate::documents::block::{Block, DIGESTS_MAX, has_registry, one_image};
+use crate::documents::block::{Block, BlockTarget, DIGESTS_MAX, has_registry};
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -60,20 +60,39 @@ pub(crate) struct BlockedPlace {
 
 /// Finds what a block of an image has to name, and what it would stop. Changes nothing.
 #[utoipa::path(
-    params(("image" = String, Query, description = "As in a pod, or a repository of this registry; with a tag or a digest")),
+    params(("image" = String, Query, description = "As in a pod, or a repository of this registry; with a tag or a digest. Or a digest alone")),
     responses((status = 200, body = BlockPlan), (status = 404, body = Object, description = "This registry has no such image")),
 )]
 #[get("/api/v1/blocks/plan")]
 pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let text = query(&request, "image").ok_or_else(|| refused("the query parameter `image` is required"))?;
-    let image = one_image(&text).map_err(|reason| refused(format_args!("{:.300}: {reason}", &*text)))?;
-    let reference = Reference::of(&image).ok_or_else(HttpError::internal)?;
+    let target = BlockTarget::parse(&text).map_err(|reason| refused(format_args!("{:.300}: {reason}", &*text)))?;
     super::require_level(&node, BLOCKS_LEVEL).await?;
     node.consensus.read_barrier().await?;
-    let (rules, registry) = (node.admission.image_rules().await?, node.consensus.registry().clone());
-    let own = own_repository(&registry, bare(&text), &image, header(&request, "host"))?;
-    let name = if own.is_some() && !has_registry(bare(&text)) { bare(&text).to_owned() } else { image.to_string() };
-    let is_short = own.is_some() && !has_registry(&name);
+    let rules = node.admission.image_rules().await?;
+    let (mut plan, is_cached) = match &target {
+        BlockTarget::Image(image) => plan_image(&node, &rules, bare(&text), image, header(&request, "host")).await?,
+        BlockTarget::Digest(digest) => (plan_digest(&node, *digest).await?, node.fetcher.has_upstreams()),
+    };
+    let survey = node.running.survey().await;
+    plan.used_by = survey.as_ref().map_or(Vec::new(), |survey| plan.users(survey, &target, &rules));
+    let survey = survey.as_ref().map_err(|error| node.running.is_connected().then(|| error.message()));
+    plan.gaps = [plan.gaps(survey, is_cached), plan.gaps].concat();
+    Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &plan))
+}
+
+/// The plan for an image that was written as `text`, without what Kubernetes knows. Also returns whether it has an upstream.
+async fn plan_image(
+    node: &Node,
+    rules: &ImageRules,
+    text: &str,
+    image: &ImageReference,
+    host: Option<&str>,
+) -> Result<(BlockPlan, bool), HttpError> {
+    let reference = Reference::of(image).ok_or_else(HttpError::internal)?;
+    let own = own_repository(node.consensus.registry(), text, image, host)?;
+    let is_short = own.is_some() && !has_registry(text);
+    let name = if is_short { text.to_owned() } else { image.to_string() };
     let repository = own.or_else(|| rules.repository_of(&image.registry, &image.repository));
 
     let (mut digests, mut incomplete) = (BTreeSet::from_iter(image.digest), None);
@@ -89,48 +108,71 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
             }
         }
     }
-    let (documents, block, wanted) = (node.documents.clone(), Block::name_for(&name), repository.clone());
-    let (digests, places) = blocking_http(move || {
-        let blocks = documents.blocks(&registry).map_err(|error| HttpError::unavailable(error.to_string()))?;
-        digests.extend(blocks.all.iter().filter(|other| other.name == block).flat_map(|same| &same.digests));
-        if let (Some(repository), Reference::Tag(tag)) = (&wanted, &reference) {
-            digests.extend(
-                registry
-                    .tag_history(repository, tag, None, DIGESTS_MAX + 1)?
-                    .iter()
-                    .filter_map(|(_, version)| version.digest),
-            );
-        }
-        let places = places(&registry, &mut digests)?;
-        Ok::<_, HttpError>((digests, places))
-    })
-    .await?;
-    if digests.len() > DIGESTS_MAX {
-        return Err(refused(format_args!(
-            "{name} has had more than {DIGESTS_MAX} manifests: block the bad ones by their digests"
-        )));
-    }
-    if digests.is_empty() && repository.is_none() {
+    let tag = repository.clone().zip(image.tag.clone().filter(|_| image.digest.is_none()));
+    let mut plan = plan_stored(node, name, digests, tag).await?;
+    if plan.digests.is_empty() && repository.is_none() {
         incomplete = Some(format!(
             "{} is neither an upstream nor in registry_names, so no pull is stopped, and only pods with exactly this name are \
              denied. Check the name, or block the image by its digest",
             image.registry
         ));
     }
-    if let Some(repository) = repository.filter(|_| digests.is_empty() && !is_cached) {
+    if let Some(repository) = repository.filter(|_| plan.digests.is_empty() && !is_cached) {
         return Err(HttpError::not_found(
             Code::ManifestUnknown,
             format!("{repository} has no such tag, now or in its history"),
         ));
     }
-    let mut plan = BlockPlan { image: name, digests, incomplete, places, used_by: Vec::new(), gaps: Vec::new() };
-    let survey = node.running.survey().await;
-    plan.used_by = survey.as_ref().map_or(Vec::new(), |survey| plan.users(survey, &image, &rules));
-    plan.gaps =
-        plan.gaps(survey.as_ref().map_err(|error| node.running.is_connected().then(|| error.message())), is_cached);
+    plan.incomplete = incomplete;
     plan.gaps
         .extend(is_short.then(|| format!("{image}, which is what this name means in a pod: block it by that name")));
-    Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &plan))
+    Ok((plan, is_cached))
+}
+
+/// The plan for a digest without a name, which does not say which upstream to ask.
+async fn plan_digest(node: &Node, digest: Digest) -> Result<BlockPlan, HttpError> {
+    let mut plan = plan_stored(node, digest.to_string(), [digest].into(), None).await?;
+    if !plan.places.is_empty() {
+        return Ok(plan);
+    }
+    let registry = node.consensus.registry().clone();
+    if blocking_http(move || registry.blob_exists(&digest)).await? {
+        plan.incomplete = Some(
+            "this is the digest of a layer or the ID of an image, and only manifests are blocked. Block the image by its tag"
+                .to_owned(),
+        );
+    }
+    plan.gaps.push("its platforms, if it is an index: it is not stored here, so block NAME@DIGEST as well".to_owned());
+    Ok(plan)
+}
+
+/// A plan with these digests and those that the state adds: of an earlier block of this name, of all versions of a tag, and of
+/// their platforms.
+async fn plan_stored(
+    node: &Node,
+    name: String,
+    mut digests: BTreeSet<Digest>,
+    tag: Option<(RepositoryName, Tag)>,
+) -> Result<BlockPlan, HttpError> {
+    let registry = node.consensus.registry().clone();
+    let documents = node.documents.clone();
+    blocking_http(move || {
+        let blocks = documents.blocks(&registry).map_err(|error| HttpError::unavailable(error.to_string()))?;
+        let block = Block::name_for(&name);
+        digests.extend(blocks.all.iter().filter(|other| other.name == block).flat_map(|same| &same.digests));
+        if let Some((repository, tag)) = &tag {
+            let versions = registry.tag_history(repository, tag, None, DIGESTS_MAX + 1)?;
+            digests.extend(versions.iter().filter_map(|(_, version)| version.digest));
+        }
+        let places = places(&registry, &mut digests)?;
+        if digests.len() > DIGESTS_MAX {
+            return Err(refused(format_args!(
+                "{name} has had more than {DIGESTS_MAX} manifests: block the bad ones by their digests"
+            )));
+        }
+        Ok(BlockPlan { image: name, digests, incomplete: None, places, used_by: Vec::new(), gaps: Vec::new() })
+    })
+    .await
 }
 
 /// The repository, if an image is named as people name those of this registry: without a host, or with the one of this request.
@@ -184,7 +226,7 @@ fn places(registry: &Registry, digests: &mut BTreeSet<Digest>) -> Result<Vec<Blo
 
 impl BlockPlan {
     /// What runs these manifests, or names them.
-    fn users(&self, survey: &Survey, blocked: &ImageReference, rules: &ImageRules) -> Vec<String> {
+    fn users(&self, survey: &Survey, target: &BlockTarget, rules: &ImageRules) -> Vec<String> {
         let is_stopped =
             |digest: &Digest| self.digests.contains(digest) || self.places.iter().any(|place| place.digest == *digest);
         let is_named = |image: ImageReference| match (&image.digest, &image.tag) {
@@ -195,7 +237,8 @@ impl BlockPlan {
                     rules.repository_of(&image.registry, &image.repository).unwrap_or(image.repository.clone());
                 let has_tag =
                     |place: &BlockedPlace| tag.as_ref().is_some_and(|tag| place.tags.contains(&tag.to_string()));
-                image == *blocked || self.places.iter().any(|place| place.repository == repository && has_tag(place))
+                matches!(target, BlockTarget::Image(blocked) if *blocked == image)
+                    || self.places.iter().any(|place| place.repository == repository && has_tag(place))
             }
         };
         let users = survey.images.iter().filter(|(text, usage)| {

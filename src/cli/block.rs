@@ -14,7 +14,8 @@ use super::documents::{change, show_changes, texts};
 use super::output::{complain, counted, say};
 use crate::api::audit::AuditRecords;
 use crate::api::blocks::{BlockPlan, BlockedPlace};
-use crate::documents::block::{self, Block, has_registry, one_image};
+use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
+use crate::documents::image_reference::lone_digest;
 use crate::values::text::bare;
 
 /// How many digests one search of the audit log names.
@@ -35,7 +36,7 @@ const ATTEMPTS: usize = 10;
 /// Example: `flotilla block docker.io/aquasec/trivy:0.69.4 --reason CVE-2026-33634`
 #[derive(Debug, clap::Args)]
 pub(super) struct BlockCommand {
-    /// The image as in a pod, or a repository of this registry; with a tag or a digest
+    /// The image as in a pod, or a repository of this registry; with a tag or a digest. Or a digest alone
     #[arg(value_parser = image)]
     image: String,
 
@@ -66,7 +67,7 @@ pub(super) struct Unblock {
 }
 
 fn image(text: &str) -> Result<String, String> {
-    one_image(text).map(|_| bare(text).to_owned())
+    BlockTarget::parse(text).map(|_| bare(text).to_owned())
 }
 
 /// Writes the text that `change` makes of the current block with this name, if it returns one. Starts again if somebody else
@@ -118,6 +119,9 @@ impl BlockCommand {
         let fill = |request: RequestBuilder| request.query(&[("image", &self.image)]).timeout(api::PATIENCE);
         let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
         let plan: BlockPlan = api::accepted(answer).await?.json().await?;
+        if let Some(digest) = lone_digest(&self.image).filter(|digest| !plan.digests.contains(digest)) {
+            bail!("this node runs an earlier release, which needs the name of the image: write REPOSITORY@{digest}");
+        }
         self.show(&plan).await;
         if self.dry_run {
             return Ok(ExitCode::SUCCESS);
@@ -198,9 +202,11 @@ impl Unblock {
     async fn unblock(&self) -> anyhow::Result<()> {
         let (asked, texts) = (bare(&self.image), texts(&self.node, Some("block"), None).await?);
         let full = one_image(asked).map(|image| image.to_string()).unwrap_or_default();
+        let digest = lone_digest(asked);
         let is_named = |block: &Block| {
             block.name == asked.trim_start_matches("block/")
                 || block.image == asked
+                || (digest.is_some() && lone_digest(block.image.trim_start_matches("docker.io/library/")) == digest)
                 || (has_registry(&block.image) && block.image == full)
         };
         let (lifted, kept): (Vec<_>, Vec<_>) =

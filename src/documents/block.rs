@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::image_reference::ImageReference;
+use super::image_reference::{ImageReference, lone_digest, misread_digest};
 use super::{InvalidDocument, yaml};
 use crate::values::name::looks_like_host;
 use crate::values::syntax::or_empty;
@@ -31,7 +31,7 @@ pub(crate) struct Block {
     #[serde(rename = "kind")]
     _kind: IgnoredAny,
     pub(crate) name: String,
-    /// What the operator named: an image as in a pod, or a repository of this registry with a tag or digest.
+    /// What the operator named: an image as in a pod, a repository of this registry with a tag or digest, or a digest.
     pub(crate) image: String,
     pub(crate) reason: String,
     #[serde(deserialize_with = "or_empty")]
@@ -45,9 +45,17 @@ impl Block {
     /// It is invalid. The message contains the field.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
         let mut block: Self = yaml(text)?;
-        let image = one_image(&block.image).map_err(|reason| InvalidDocument(format!("image: {reason}")))?;
+        let image = bare(&block.image);
+        // Releases up to 0.12 read `sha256:…` as a repository and a tag, and cannot read the other spellings. All nodes must
+        // block the same digests, so only those in the list count.
+        let named = match lone_digest(image) {
+            Some(_) if misread_digest(image).is_some() => Ok(None),
+            Some(digest) => Err(format!("write {digest}, and list it in digests")),
+            None => one_image(image).map(|image| image.digest),
+        };
+        let named = named.map_err(|reason| InvalidDocument(format!("image: {reason}")))?;
         block.reason = reason(&block.reason).map_err(|reason| InvalidDocument(format!("reason: {reason}")))?;
-        let digests: BTreeSet<_> = block.digests.iter().copied().chain(image.digest).collect();
+        let digests: BTreeSet<_> = block.digests.iter().copied().chain(named).collect();
         block.digests = digests.into_iter().collect();
         if block.digests.len() > DIGESTS_MAX {
             return Err(InvalidDocument(format!("digests: has more than {DIGESTS_MAX} entries; split the block")));
@@ -58,6 +66,18 @@ impl Block {
             ));
         }
         Ok(block)
+    }
+
+    /// Why it probably does not block what it names.
+    pub(super) fn flaw(&self) -> Option<String> {
+        let meant = misread_digest(bare(&self.image))?;
+        let is_listed = lone_digest(meant).is_some_and(|digest| self.digests.contains(&digest));
+        (!is_listed).then(|| {
+            format!(
+                "image: {meant} is not blocked, because it is not in digests: run `flotilla block` with the whole digest, \
+                 and delete this document"
+            )
+        })
     }
 
     /// The text of the block of an image.
@@ -85,6 +105,31 @@ impl Block {
         let words: Vec<_> =
             last.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
         format!("{}-{:.8}", words.join("-"), Digest::of(Algorithm::Sha256, image.as_bytes()).hex())
+    }
+}
+
+/// What an operator asks to block.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum BlockTarget {
+    Image(ImageReference),
+    /// A manifest, wherever it is. Advisories list them like this.
+    Digest(Digest),
+}
+
+impl BlockTarget {
+    /// Reads an image or a digest.
+    ///
+    /// # Errors
+    /// As [`one_image`], or a digest is incomplete or in the place of a repository.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let text = bare(text);
+        match lone_digest(text) {
+            Some(digest) => Ok(Self::Digest(digest)),
+            None if misread_digest(text).is_some() => {
+                Err("write the whole digest (sha256 or sha512), alone or as REPOSITORY@DIGEST".to_owned())
+            }
+            None => one_image(text).map(Self::Image),
+        }
     }
 }
 
@@ -184,6 +229,38 @@ mod tests {
         ] {
             let refusal = Block::parse(&Block::write(image, reason, &BTreeSet::new())).unwrap_err().to_string();
             assert!(refusal.contains(said), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn a_digest_is_never_taken_for_a_repository() {
+        let digest = Digest::of(Algorithm::Sha256, b"");
+        let long = Digest::of(Algorithm::Sha512, b"");
+        for text in
+            [format!(" {digest} "), format!("@{digest}"), digest.hex().to_string(), digest.to_string().to_uppercase()]
+        {
+            assert_eq!(BlockTarget::parse(&text), Ok(BlockTarget::Digest(digest)), "{text}");
+        }
+        assert_eq!(BlockTarget::parse(&long.to_string()), Ok(BlockTarget::Digest(long)));
+        for text in [format!("{:.19}", digest.to_string()), format!("team/app/{digest}")] {
+            assert!(BlockTarget::parse(&text).is_err_and(|reason| reason.contains("whole digest")), "{text}");
+        }
+        assert!(matches!(BlockTarget::parse("sha256:v1"), Ok(BlockTarget::Image(_))));
+
+        for one in [digest, long] {
+            parse_all(&Block::write(&one.to_string(), "x", &[one].into())).unwrap();
+        }
+        for (image, digests, said, is_readable) in [
+            (format!("docker.io/library/{digest}"), vec![], "is not blocked", true),
+            (digest.to_string(), vec![long], "is not blocked", true),
+            (digest.to_string(), vec![], "nothing would be blocked", false),
+            (format!("@{digest}"), vec![digest], "write sha256:", false),
+            (digest.hex().to_string(), vec![digest], "write sha256:", false),
+        ] {
+            let text = Block::write(&image, "x", &digests.into_iter().collect());
+            let refusal = parse_all(&text).unwrap_err().to_string();
+            assert!(refusal.contains(said), "{image}: {refusal}");
+            assert_eq!(Block::parse(&text).is_ok(), is_readable, "{image}");
         }
     }
 

@@ -17,6 +17,9 @@ const DOCKER_HUB_OFFICIAL: &str = "library";
 /// The length of image ids, which container runtimes do not accept as names (github.com/distribution/reference).
 const IDENTIFIER_CHARS: usize = 64;
 
+/// The fewest digits that people shorten a digest to.
+const SHORT_DIGEST_CHARS: usize = 7;
+
 /// The default tag if a reference has no tag and no digest.
 const TAG_DEFAULT: &str = "latest";
 
@@ -57,6 +60,10 @@ impl ImageReference {
         }
         if text.len() == IDENTIFIER_CHARS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
             return Err(invalid("64 hexadecimal digits are an id, not a name"));
+        }
+        // containerd takes this for the id of any image on its machine, and not for a repository named `sha256`.
+        if let Some(digest) = lone_digest(text) {
+            return Err(invalid(format_args!("a digest alone names no image: write NAME@{digest}")));
         }
         let (name, digest) = match text.split_once('@') {
             Some((name, digest)) => (name, Some(digest.parse().map_err(invalid)?)),
@@ -102,6 +109,20 @@ impl fmt::Display for ImageReference {
         }
         Ok(())
     }
+}
+
+/// The digest, if a text has nothing else: `sha256:…`, `@sha256:…`, or only the digits.
+pub(crate) fn lone_digest(text: &str) -> Option<Digest> {
+    let text = text.strip_prefix('@').unwrap_or(text).to_ascii_lowercase();
+    text.parse().or_else(|_| format!("sha256:{text}").parse()).ok()
+}
+
+/// The end of a name, if it was probably meant as a digest but would be read as a repository and a tag: `…/sha256:9f1c0a77`.
+pub(crate) fn misread_digest(text: &str) -> Option<&str> {
+    let last = text.rsplit('/').next()?;
+    let (algorithm, digits) = last.split_once(':')?;
+    let is_hash = digits.len() >= SHORT_DIGEST_CHARS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (is_hash && matches!(algorithm, "sha256" | "sha384" | "sha512")).then_some(last)
 }
 
 fn invalid(reason: impl fmt::Display) -> InvalidReference {
@@ -190,6 +211,9 @@ mod tests {
             "quay.io:99999/a",
             "quay.io:0/a",
             &digest,
+            &format!("sha256:{digest}"),
+            &format!("@sha256:{digest}"),
+            &format!("sha512:{digest}{digest}"),
             "a\0b",
             &"a/".repeat(600),
             &format!("nginx:{}", "a".repeat(129)),

@@ -137,6 +137,7 @@ impl Document {
             |kind: &str, invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
         let (mut space, mut level, mut references) = (None, 1, References::default());
         let mut blocked = Vec::new();
+        let mut flaw = None;
         let (name, rules) = match kind {
             Kind::Settings => {
                 let settings: Settings = yaml(padded)?;
@@ -154,6 +155,7 @@ impl Document {
             }
             Kind::Block => {
                 let block = Block::parse(padded).map_err(|invalid| at("block", &invalid))?;
+                flaw = block.flaw();
                 (level, blocked) = (BLOCKS_LEVEL, block.digests);
                 (format!("block/{}", block.name), None)
             }
@@ -194,7 +196,7 @@ impl Document {
         };
         let name: DocumentName = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
         let spelling = Spelling::of(text);
-        let flaw = spelling.flaw.map(|flaw| at(name.kind(), &flaw).0);
+        let flaw = flaw.or(spelling.flaw).map(|flaw| at(name.kind(), &flaw).0);
         Ok(Self {
             name,
             text: text.to_owned(),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::demand::{Attested, Demand};
+use super::image_reference::{lone_digest, misread_digest};
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
 use crate::values::patterns::{self, Names, check_stars};
@@ -305,6 +306,9 @@ impl CompiledRule {
 impl Pattern {
     /// Reads `NAME[:TAG][@DIGEST]`.
     fn parse(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
+        if is_new {
+            check_digest(text).map_err(|reason| InvalidDocument(format!("{text:?} would match nothing: {reason}")))?;
+        }
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => (rest, Some(digest)),
             None => (text, None),
@@ -351,6 +355,21 @@ impl Pattern {
 /// Whether a text contains wildcards.
 fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '[', '{'])
+}
+
+/// Checks that a pattern has its digest after the `@`, and that a digest can begin like it.
+fn check_digest(pattern: &str) -> Result<(), String> {
+    if let Some(digest) = lone_digest(misread_digest(pattern).unwrap_or(pattern)) {
+        return Err(format!("write \"**@{digest}\" for this digest under any name"));
+    }
+    let Some((_, digest)) = pattern.split_once('@').filter(|(_, digest)| is_pattern(digest)) else { return Ok(()) };
+    let start = digest.split(['*', '?', '[', '{', '\\']).next().unwrap_or_default();
+    let is_digits = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let fits = |prefix: &str| prefix.starts_with(start) || start.strip_prefix(prefix).is_some_and(is_digits);
+    if fits("sha256:") || fits("sha512:") {
+        return Ok(());
+    }
+    Err("a digest is sha256: or sha512:, followed by hexadecimal digits in lower case".to_owned())
 }
 
 /// Checks whether the full name of any image could match a pattern.
@@ -501,6 +520,21 @@ mod tests {
         let policy = Policy::parse(text, 7).expect("understood");
         assert!(policy.rules[0].images.iter().any(|pattern| pattern.matches_name("quay.io/bad/app")));
         assert!(refusal(text).contains("rules[0].images[0]"), "{}", refusal(text));
+    }
+
+    #[test]
+    fn a_digest_in_another_place_than_after_a_name_is_refused_with_a_correction() {
+        let digits = "0a".repeat(32);
+        for start in ["", "sha256:", "@sha256:", "**/sha256:", "docker.io/library/sha256:"] {
+            let refused = Pattern::parse(&format!("{start}{digits}"), true).unwrap_err().to_string();
+            assert!(refused.contains(&format!("write \"**@sha256:{digits}\"")), "{refused}");
+        }
+        for stored in [format!("**/sha256:{digits}"), "**@0a0a*".into(), "**@sha256:0A*".into()] {
+            assert!(Pattern::parse(&stored, true).is_err() && Pattern::parse(&stored, false).is_ok(), "{stored}");
+        }
+        for pattern in ["**@*", "**@sha*", "**@sha512:0a*", "**@{sha256,sha512}:*"] {
+            assert!(Pattern::parse(pattern, true).is_ok(), "{pattern}");
+        }
     }
 
     #[test]

@@ -378,3 +378,59 @@ fn a_block_that_finds_no_room_during_an_upgrade_is_told_to_complete_it() -> Resu
         is_blocked(&cluster.client(), "/v2/app/manifests/v1").await
     })
 }
+
+#[test]
+fn a_digest_alone_is_blocked_wherever_it_is() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let (index, platforms) = push_index(&client, "team/app", "v1", &["amd64"]).await?;
+        let config = client.manifest("team/app", &platforms[0]).await?.json()["config"]["digest"].clone();
+        for written in [&index, &format!("@{index}"), index.trim_start_matches("sha256:")] {
+            block(cluster, written).await?;
+            for reference in ["v1", &platforms[0]] {
+                is_blocked(&client, &format!("/v2/team/app/manifests/{reference}")).await?;
+            }
+            let said = succeeds(cluster, &["policy", "explain", &format!("quay.io/any@{index}"), "-n", "a"]).await?;
+            ensure!(said.contains("may not run in any namespace"), "{said}");
+            let said = succeeds(cluster, &["policy", "explain", written, "-n", "a"]).await?;
+            ensure!(said.contains("is not a valid image"), "{said}");
+            succeeds(cluster, &["unblock", written]).await?;
+            client.manifest("team/app", "v1").await?.expect(&[200])?;
+        }
+        let said = block(cluster, &sha256(b"elsewhere")).await?;
+        ensure!(said.contains("not stored here"), "{said}");
+        for (written, reason) in
+            [(config.as_str().context("a digest")?, "ID of an image"), (&index[..19], "whole digest")]
+        {
+            let (done, said) = command(cluster, &["block", written, "--reason", "CVE-1", "--yes"]).await?;
+            ensure!(!done && said.contains(reason), "{said}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_node_of_the_former_release_follows_the_block_of_a_digest_alone() -> Result<()> {
+    let Some(former) = tools::former()? else { return Ok(()) };
+    on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {
+        let (image, _) = push_small(cluster, "app", "v1").await?;
+        cluster.node(0).stop().await?;
+        cluster.node(0).set_program(&binary()?);
+        cluster.node(0).restart()?;
+        cluster.wait_ready(SOON).await?;
+        let arguments = ["block", &image.digest, "--reason", "CVE-1", "--yes", "--url", &cluster.node(0).url];
+        until_ok(SOON, "all nodes confirm it", async || {
+            let (done, said) = flotilla(&arguments).await?;
+            ensure!(done, "{said}");
+            Ok(())
+        })
+        .await?;
+        for client in each(cluster) {
+            is_blocked(&client, "/v2/app/manifests/v1").await?;
+            let path = format!("/api/v1/admission/explain?namespace=a&image=quay.io/any@{}", image.digest);
+            let explanation = client.get(&path).await?.expect(&[200])?.json();
+            ensure!(explanation["blocked"].is_string(), "{explanation}");
+        }
+        Ok(())
+    })
+}
