@@ -310,8 +310,9 @@ fn a_tag_whose_upstream_is_away_is_denied_by_name_and_the_command_says_so() -> R
 }
 
 #[test]
-fn blocks_and_signers_are_refused_until_all_nodes_can_follow() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+#[ignore = "needs release 0.11.0, which `make chaos` builds"]
+fn blocks_and_signers_are_refused_while_a_node_runs_release_0_11() -> Result<()> {
+    let former = tools::oldest()?;
     on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {
         push_small(cluster, "app", "v1").await?;
         let upgrade = async |number: usize| {

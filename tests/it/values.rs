@@ -88,8 +88,9 @@ async fn may_run(client: &Client, image: &str, namespace: &str) -> Result<bool> 
 }
 
 #[test]
+#[ignore = "needs release 0.11.0, which `make chaos` builds"]
 fn what_release_0_11_accepted_works_after_an_upgrade_a_rollback_and_a_restore() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+    let former = tools::oldest()?;
     RUNTIME.block_on(async {
         let flawed = [
             "--audit-max-size=10",
