@@ -8,7 +8,7 @@ mod forward;
 
 use actix_web::http::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue, LOCATION, RANGE};
 use actix_web::http::{Method, StatusCode};
-use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, web};
 use flotilla_raft::RepositoryName;
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::DOCKER_CONTENT_DIGEST;
 use crate::blobs::BodyError;
 use crate::http::FLOTILLA_REVISION;
+use crate::http::connection::Connection;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::{header, query, query_all};
 use crate::http::{checked, decimal};
@@ -53,7 +54,9 @@ pub(crate) async fn start(
         ));
     }
     uploads.blobs().require_room().await?;
-    let session = uploads.open_session(&repository).map_err(|error| refuse(error, None))?;
+    let address = request.extensions().get::<Connection>().map(|connection| connection.address);
+    let address = address.ok_or_else(HttpError::internal)?;
+    let session = uploads.open_session(&repository, address).map_err(|error| refuse(error, None))?;
     let Some(digest) = digest else { return Ok(progress(StatusCode::ACCEPTED, &session)) };
     let session = OneRequest(session);
     let uploaded = async {
@@ -255,7 +258,7 @@ fn created(repository: &RepositoryName, digest: &Digest, revision: u64) -> HttpR
 fn unknown() -> HttpError {
     HttpError::not_found(
         Code::BlobUploadUnknown,
-        "no such upload session in this repository: it may have expired; start the upload again",
+        "no such upload session in this repository: it may have expired or been ended to make room; start the upload again",
     )
 }
 

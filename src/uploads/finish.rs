@@ -30,7 +30,7 @@ impl Turn {
     }
 
     async fn finish_now(mut self, digest: Digest) -> Result<Finished, UploadError> {
-        let result = self.conclude(digest).await;
+        let result = self.conclude(digest).await.inspect_err(|error| self.session.uploads().note_failure(error));
         match &result {
             Ok(_) => {
                 *self.content = SessionContent::Gone;

@@ -1,5 +1,6 @@
 //! Upload sessions: bytes that arrive from clients and become blobs. `oci::uploads` handles the HTTP requests.
 
+mod crowding;
 mod finish;
 mod session;
 mod sessions;

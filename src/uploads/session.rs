@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::Uploads;
+use super::crowding::{OpenUpload, Uploader};
 use crate::blobs::{Blobs, BodyError, Fanout, Pieces, StagingWriter};
 use crate::blocking::blocking;
 use crate::http::memory::{Budget, Share};
@@ -82,6 +83,7 @@ pub(crate) struct Session {
     repository: RepositoryName,
     /// The client that opened it.
     actor: Arc<str>,
+    uploader: Uploader,
     memory: Budget,
     content: Arc<tokio::sync::Mutex<SessionContent>>,
     offset: AtomicU64,
@@ -146,13 +148,20 @@ impl Held {
 }
 
 impl Session {
-    pub(super) fn new(uploads: Uploads, id: Uuid, repository: RepositoryName, memory: Budget) -> Self {
+    pub(super) fn new(
+        uploads: Uploads,
+        id: Uuid,
+        repository: RepositoryName,
+        uploader: Uploader,
+        memory: Budget,
+    ) -> Self {
         let held = Held { bytes: Vec::new(), share: memory.share() };
         Self {
             uploads,
             id,
             repository,
             actor: actor::current(),
+            uploader,
             memory,
             content: Arc::new(SessionContent::Memory(held).into()),
             offset: AtomicU64::new(0),
@@ -170,6 +179,11 @@ impl Session {
     /// The client that opened it.
     pub(super) fn actor(&self) -> &Arc<str> {
         &self.actor
+    }
+
+    /// The client that it counts towards.
+    pub(super) fn uploader(&self) -> &Uploader {
+        &self.uploader
     }
 
     /// Its id, which is also the request id of the link at its end.
@@ -221,14 +235,25 @@ impl Session {
         }
     }
 
-    /// Ends the session if it has no bytes and no request is using it. Returns whether it did.
-    pub(super) fn end_if_empty(&self) -> bool {
-        let Ok(mut content) = self.content.try_lock() else { return false };
-        let is_empty = self.offset() == 0;
-        if is_empty {
-            *content = SessionContent::Gone;
+    /// Ends the session unless a request is using it. Returns its bytes; dropping them may block.
+    pub(super) fn end_if_idle(&self) -> Option<SessionContent> {
+        let mut content = self.content.try_lock().ok()?;
+        Some(std::mem::replace(&mut *content, SessionContent::Gone))
+    }
+
+    /// Whether it keeps a file open although no request is using it.
+    pub(super) fn has_idle_file(&self) -> bool {
+        self.content.try_lock().is_ok_and(|content| matches!(*content, SessionContent::File(_)))
+    }
+
+    /// What decides whether it must make room for another session.
+    pub(super) fn as_open_upload(&self) -> OpenUpload<'_> {
+        OpenUpload {
+            uploader: &self.uploader,
+            repository: &self.repository,
+            idle: (!self.is_busy()).then(|| self.idle()),
+            is_empty: self.offset() == 0,
         }
-        is_empty
     }
 
     /// # Errors
@@ -241,12 +266,8 @@ impl Session {
         self.content.try_lock().is_err()
     }
 
-    pub(super) fn touched(&self) -> Instant {
-        *self.touched.lock()
-    }
-
     pub(super) fn idle(&self) -> Duration {
-        self.touched().elapsed()
+        self.touched.lock().elapsed()
     }
 
     fn touch(&self) {
@@ -286,7 +307,8 @@ impl Turn {
         }
         let result = self.receive(body, length).await;
         self.session.touch();
-        if result.is_err() {
+        if let Err(error) = &result {
+            self.session.uploads.note_failure(error);
             self.roll_back().await?;
         }
         result
@@ -338,6 +360,7 @@ impl Turn {
 
     /// Moves the bytes from memory to a file, and begins the copies on other nodes.
     async fn spill(&mut self) -> Result<(), UploadError> {
+        self.session.uploads.make_room_for_file();
         let blobs = self.session.blobs();
         let disk = blobs.disk().clone();
         let staging = blocking(move || disk.stage()).await??;
@@ -371,8 +394,10 @@ impl Turn {
             SessionContent::Memory(_) => {}
             SessionContent::File(file) => {
                 if let Err(error) = file.writer.flush().await {
+                    let error = error.into();
+                    self.session.uploads.note_failure(&error);
                     self.roll_back().await?;
-                    return Err(error.into());
+                    return Err(error);
                 }
             }
         }

@@ -1,15 +1,20 @@
-//! The upload sessions of this node: found by id and repository, limited in number and memory, and ended when they
-//! expire.
+//! The upload sessions of this node: found by id and repository, limited in number, memory and open files, and ended
+//! when they expire or their room is needed.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_raft::{RepositoryName, Tasks, actor};
+use flotilla_storage::StorageError;
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 use uuid::Uuid;
 
-use super::session::{Session, UploadError};
+use super::crowding::{self, PAUSE_MAX, Uploader};
+use super::session::{Session, SessionContent, UploadError};
 use super::{Uploads, upload_id};
 use crate::http::memory::Budget;
 
@@ -19,27 +24,35 @@ const MEMORY_MAX: usize = 16 * 1024 * 1024;
 /// How often to look for expired sessions and copies.
 const SWEEP_EVERY: Duration = Duration::from_secs(15);
 
-/// A client that continues its upload does so within this time. A stopping node does not wait longer than that.
-const PAUSE_MAX: Duration = Duration::from_secs(3);
-
 /// The sessions that this node owns.
 pub(super) struct Sessions {
     table: Mutex<HashMap<Uuid, Arc<Session>>>,
     memory: Budget,
+    /// Whether bytes were refused for lack of space since the last sweep.
+    was_disk_full: AtomicBool,
 }
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { table: Mutex::default(), memory: Budget::new(MEMORY_MAX) }
+        Self { table: Mutex::default(), memory: Budget::new(MEMORY_MAX), was_disk_full: AtomicBool::default() }
     }
 }
 
-/// Ends the session without bytes that has been idle for the longest time. Thousands of these can be opened in seconds,
-/// and would block pushes until they expire.
-fn make_room(table: &mut HashMap<Uuid, Arc<Session>>) -> bool {
-    let empty = table.values().filter(|session| session.offset() == 0 && !session.is_busy());
-    let oldest = empty.min_by_key(|session| session.touched()).cloned();
-    oldest.is_some_and(|oldest| oldest.end_if_empty() && table.remove(&oldest.id()).is_some())
+/// The most idle sessions that may have a file. Each keeps it open, a large one twice, and connections may use three
+/// quarters of the limit for open files.
+fn idle_files_max() -> usize {
+    usize::try_from(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).unwrap_or(usize::MAX)
+}
+
+/// Ends a session, unless a request has just begun to use it. Its file and its copies on other nodes are deleted.
+fn end(table: &mut HashMap<Uuid, Arc<Session>>, session: &Session) -> bool {
+    let Some(content) = session.end_if_idle() else { return false };
+    table.remove(&session.id());
+    tracing::debug!(upload = %session.id(), repository = %session.repository(), "ended an idle upload to make room");
+    if matches!(content, SessionContent::File(_)) {
+        tokio::task::spawn_blocking(move || drop(content));
+    }
+    true
 }
 
 /// An upload session for a single request. Once this is dropped, the session can no longer be found, but a finish that
@@ -58,20 +71,49 @@ impl Uploads {
         self.sessions.table.lock().len()
     }
 
-    /// Opens an upload session. If there are too many, ends the oldest one without bytes.
+    /// Opens an upload session for the current actor, which connects from `address`. If there are too many, ends an idle
+    /// one of the client that has the most.
     ///
     /// # Errors
-    /// Too many sessions are open, and all of them have bytes.
-    pub(crate) fn open_session(&self, repository: &RepositoryName) -> Result<Arc<Session>, UploadError> {
+    /// Too many sessions are open, and none can be ended.
+    pub(crate) fn open_session(
+        &self,
+        repository: &RepositoryName,
+        address: IpAddr,
+    ) -> Result<Arc<Session>, UploadError> {
+        let actor = actor::current();
+        let uploader = if actor.is_empty() { Uploader::Address(address) } else { Uploader::Account(actor) };
         let mut table = self.sessions.table.lock();
-        if table.len() >= self.blobs.config().max_uploads && !make_room(&mut table) {
-            return Err(UploadError::TooMany);
+        if table.len() >= self.blobs.config().max_uploads {
+            let open: Vec<_> = table.values().map(|session| session.as_open_upload()).collect();
+            let displaced = crowding::displaced(&open, &uploader, repository);
+            let displaced = displaced.and_then(|position| table.values().nth(position)).cloned();
+            if !displaced.is_some_and(|session| end(&mut table, &session)) {
+                return Err(UploadError::TooMany);
+            }
         }
         let id = upload_id::new(self.blobs.consensus().node_id());
-        let session = Session::new(self.clone(), id, repository.clone(), self.sessions.memory.clone());
+        let session = Session::new(self.clone(), id, repository.clone(), uploader, self.sessions.memory.clone());
         let session = Arc::new(session);
         table.insert(id, Arc::clone(&session));
         Ok(session)
+    }
+
+    /// Ends an idle session if too many of them keep a file open. Called before another file is opened.
+    pub(super) fn make_room_for_file(&self) {
+        let limit = idle_files_max();
+        let mut table = self.sessions.table.lock();
+        if table.len() <= limit {
+            return;
+        }
+        let with_files: Vec<_> = table.values().filter(|session| session.has_idle_file()).cloned().collect();
+        if with_files.len() < limit {
+            return;
+        }
+        let open: Vec<_> = with_files.iter().map(|session| session.as_open_upload()).collect();
+        if let Some(session) = crowding::surplus(&open).and_then(|position| with_files.get(position)) {
+            end(&mut table, session);
+        }
     }
 
     /// Finds an open session of this node. A session of another repository or client counts as unknown.
@@ -86,7 +128,7 @@ impl Uploads {
         session.cloned().ok_or(UploadError::Unknown)
     }
 
-    /// Whether a client has used a session of this node in the last few seconds.
+    /// Whether a client has used a session of this node in the last few seconds. A stopping node waits for no others.
     pub(crate) fn is_uploaded_to(&self) -> bool {
         let table = self.sessions.table.lock();
         table.values().any(|session| session.idle() < PAUSE_MAX)
@@ -104,12 +146,49 @@ impl Uploads {
 
     /// Starts the task that ends expired sessions and copies.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        let pause = SWEEP_EVERY.min(self.blobs.config().upload_ttl / 2).max(Duration::from_millis(100));
+        let shortest = self.blobs.config().upload_ttl.min(self.blobs.copy_stall());
+        let pause = SWEEP_EVERY.min(shortest / 2).max(Duration::from_millis(100));
         tasks.every("expired uploads", pause, self, |uploads| async move {
             uploads.sweep_sessions();
             uploads.blobs.copies().expire(uploads.blobs.copy_stall());
+            uploads.free_disk().await;
             anyhow::Ok(())
         });
+    }
+
+    /// Takes note if bytes did not fit on the disk. They are discarded, so the disk does not look full afterwards.
+    pub(super) fn note_failure(&self, error: &UploadError) {
+        if matches!(error, UploadError::Storage(StorageError::Full { .. })) {
+            self.sessions.was_disk_full.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// If the disk is too full for pushes, ends the abandoned sessions of the client whose idle ones take the most space.
+    async fn free_disk(&self) {
+        let was_full = self.sessions.was_disk_full.swap(false, Ordering::Relaxed);
+        let sessions = self.largest_idle_files();
+        if sessions.is_empty() {
+            return;
+        }
+        if !was_full && !matches!(self.blobs.require_room().await, Err(StorageError::Full { .. })) {
+            return;
+        }
+        let mut table = self.sessions.table.lock();
+        let abandoned = sessions.iter().filter(|session| session.idle() >= self.blobs.copy_stall());
+        let ended = abandoned.filter(|session| end(&mut table, session)).count();
+        if ended > 0 {
+            tracing::warn!(ended, "ended abandoned upload sessions because the disk is nearly full");
+        }
+    }
+
+    /// The idle sessions with a file, of the client that has the most bytes in such sessions.
+    fn largest_idle_files(&self) -> Vec<Arc<Session>> {
+        let mut by_uploader = HashMap::<Uploader, Vec<_>>::new();
+        for session in self.sessions.table.lock().values().filter(|session| session.has_idle_file()) {
+            by_uploader.entry(session.uploader().clone()).or_default().push(Arc::clone(session));
+        }
+        let bytes = |sessions: &Vec<Arc<Session>>| sessions.iter().map(|session| session.offset()).sum::<u64>();
+        by_uploader.into_values().max_by_key(bytes).unwrap_or_default()
     }
 
     fn sweep_sessions(&self) {

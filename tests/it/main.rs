@@ -1,5 +1,6 @@
 //! HTTP tests against a real cluster of three nodes.
 
+mod abandoned_uploads;
 mod access;
 mod admission;
 mod any_node;
