@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use flotilla_raft::RepositoryName;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
@@ -55,6 +55,9 @@ const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 
 /// The most answers that are remembered.
 const REMEMBERED_MAX: usize = 10_000;
+
+/// Stands for "no proxy" while a kubeconfig file is loaded. Nothing connects to it.
+const DIRECT: &str = "http://direct.invalid/";
 
 /// A connection to the API server. Cheap to clone.
 #[derive(Clone)]
@@ -116,20 +119,7 @@ impl fmt::Display for ServiceAccount {
 /// A client for the API server. `None` outside of a pod without a file, and in pods that have no token.
 async fn client(file: Option<&Path>) -> anyhow::Result<Option<Client>> {
     let mut config = match file {
-        Some(file) => {
-            let read = async {
-                let found = Kubeconfig::read_from(file).map_err(|error| match error {
-                    // It quotes the lines around the mistake, which may have a token.
-                    KubeconfigError::Parse(error) => {
-                        let line = error.location().map_or(0, |location| location.line());
-                        anyhow::anyhow!("line {line} does not have the form of a kubeconfig file")
-                    }
-                    error => error.into(),
-                });
-                anyhow::Ok(Config::from_custom_kubeconfig(found?, &KubeConfigOptions::default()).await?)
-            };
-            read.await.with_context(|| format!("kubeconfig: {}", file.display()))?
-        }
+        Some(file) => read_kubeconfig(file).await.with_context(|| format!("kubeconfig: {}", file.display()))?,
         None => match Config::incluster() {
             Ok(config) => config,
             Err(_) => return Ok(None),
@@ -141,6 +131,31 @@ async fn client(file: Option<&Path>) -> anyhow::Result<Option<Client>> {
     config.reset_reader_on_write = true;
     let client = Client::try_from(config).map_err(pem::without_content);
     client.context("cannot connect to the API server of Kubernetes").map(Some)
+}
+
+/// Reads a kubeconfig file. The connection is direct, as in a pod: `HTTPS_PROXY` is for other registries and issuers.
+async fn read_kubeconfig(file: &Path) -> anyhow::Result<Config> {
+    let mut kubeconfig = Kubeconfig::read_from(file).map_err(|error| match error {
+        // It quotes the lines around the mistake, which may have a token.
+        KubeconfigError::Parse(error) => {
+            let line = error.location().map_or(0, |location| location.line());
+            anyhow::anyhow!("line {line} does not have the form of a kubeconfig file")
+        }
+        error => error.into(),
+    })?;
+    // For a cluster without a proxy, kube parses the variable, and fails if it is not a URL.
+    for cluster in kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        if cluster.proxy_url.as_deref().is_none_or(str::is_empty) {
+            cluster.proxy_url = Some(DIRECT.to_owned());
+        }
+    }
+    let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+    // The message leaves out the URL, which may contain a password.
+    ensure!(
+        config.proxy_url.take().is_none_or(|proxy| proxy == DIRECT),
+        "proxy-url is not supported: remove it, and let this machine connect to the API server directly"
+    );
+    Ok(config)
 }
 
 impl Kubernetes {

@@ -90,7 +90,11 @@ impl Running {
     }
 
     fn kubernetes(&self) -> Result<&Kubernetes, HttpError> {
-        let message = "this node does not know a Kubernetes cluster: install it with the chart, or set `kubeconfig`";
+        let message = if self.config.kubeconfig.is_some() {
+            "this node cannot use its `kubeconfig`: its log says why; correct the file, and restart the node"
+        } else {
+            "this node does not know a Kubernetes cluster: install it with the chart, or set `kubeconfig`"
+        };
         self.kubernetes.as_ref().ok_or_else(|| HttpError::not_found(Code::Unsupported, message))
     }
 

@@ -28,6 +28,7 @@ mod garbage;
 mod guard;
 mod installation;
 mod issuers;
+mod kubeconfig;
 mod kubernetes;
 mod kustomize;
 mod members;

@@ -1,0 +1,68 @@
+//! A node with a `kubeconfig` on a machine that has a proxy.
+
+use std::fs::{self, Permissions};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use actix_web::HttpResponse;
+use anyhow::{Result, ensure};
+use chaos_tests::cluster::{Cluster, Options, binary};
+use serde_json::{Value, json};
+
+use crate::fixture::flotilla;
+use crate::stand_in::Proxy;
+
+/// Starts a node with these variables, and this cluster in its kubeconfig. Returns what `flotilla running` says, and its log.
+async fn running(folder: &Path, variables: &str, api_server: Value) -> Result<(String, String)> {
+    let (program, kubeconfig) = (folder.join("flotilla"), folder.join("kubeconfig"));
+    let script = format!("#!/bin/sh\nexec env {variables} {} \"$@\"\n", binary()?.canonicalize()?.display());
+    fs::write(&program, script)?;
+    fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+    let config = json!({
+        "current-context": "a",
+        "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+        "clusters": [{"name": "a", "cluster": api_server}],
+        "users": [{"name": "a", "user": {}}],
+    });
+    fs::write(&kubeconfig, config.to_string())?;
+    let options = Options::with_args(["--kubeconfig", &kubeconfig.display().to_string()]);
+    let cluster = Cluster::start(Options { nodes: 1, binary: Some(program), ..options }).await?;
+    let (_, said) = flotilla(&["running", "--url", &cluster.node(0).url]).await?;
+    Ok((said, cluster.node(0).log()))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_api_server_is_asked_directly_whatever_proxy_the_environment_names() -> Result<()> {
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let proxy = format!("http://{}", silent.local_addr()?);
+    let api_server = Proxy::start(&proxy)?;
+    for variables in [
+        format!("HTTPS_PROXY={proxy} NO_PROXY=127.0.0.1"),
+        format!("-u HTTPS_PROXY -u NO_PROXY -u no_proxy https_proxy={proxy}"),
+        "HTTPS_PROXY='not a URL'".to_owned(),
+    ] {
+        let was_asked = Arc::new(AtomicBool::new(false));
+        let asked = Arc::clone(&was_asked);
+        api_server.now(move |_| {
+            asked.store(true, Ordering::Relaxed);
+            Some(HttpResponse::Ok().json(json!({"items": []})))
+        });
+        let (said, _) = running(tempfile::tempdir()?.path(), &variables, json!({"server": api_server.url})).await?;
+        ensure!(was_asked.load(Ordering::Relaxed), "{variables}: {said}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_in_the_file_is_refused_without_its_password_and_commands_point_to_the_log() -> Result<()> {
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let address = silent.local_addr()?;
+    let api_server = json!({"server": format!("http://{address}"), "proxy-url": format!("http://a:hunter2@{address}")});
+    let (said, log) = running(tempfile::tempdir()?.path(), "", api_server).await?;
+    ensure!(said.contains("cannot use its `kubeconfig`"), "{said}");
+    ensure!(log.contains("proxy-url is not supported") && !log.contains("hunter2"), "{log}");
+    Ok(())
+}
