@@ -62,7 +62,8 @@ nodeSetup:
   # Whether machines ask a mirrored registry, such as docker.io, if Flotilla refuses an image or does not answer
   fallback: true
   # Install the kubelet's credential provider, so that pods log in with their ServiceAccounts and need no pull secret. The
-  # kubelets must be restarted once: see docs/install/pod-logins.md. It has no effect before Kubernetes 1.34
+  # kubelets must be restarted once: see docs/install/pod-logins.md. A machine only gets it if its kubelet is known to
+  # start with it, which needs Kubernetes 1.34
   credentialProvider: true
 
 # Let the ServiceAccounts of all namespaces pull all images. To allow less, use access rules instead

@@ -13,6 +13,14 @@ use crate::values::{registry_host, syntax, text};
 /// The only version of the protocol that has tokens.
 pub(super) const API_VERSION: &str = "credentialprovider.kubelet.k8s.io/v1";
 
+/// The argument with which the kubelet runs the program.
+pub(super) const SUBCOMMAND: &str = "credential-provider";
+
+/// The token in [`trial_request`], which the response repeats.
+pub(super) const TRIAL_TOKEN: &str = "not-a-token";
+
+const REQUEST_KIND: &str = "CredentialProviderRequest";
+
 /// Let the kubelet log in with the ServiceAccount token of the pod whose image it pulls.
 ///
 /// The kubelet runs this command: it reads a CredentialProviderRequest from standard input, and prints the response.
@@ -31,6 +39,13 @@ impl CredentialProvider {
     }
 }
 
+/// A request with which a copy of this program can be tried.
+pub(super) fn trial_request() -> String {
+    let image = "trial.invalid/image";
+    json!({"apiVersion": API_VERSION, "kind": REQUEST_KIND, "image": image, "serviceAccountToken": TRIAL_TOKEN})
+        .to_string()
+}
+
 /// Not `Debug`, because it contains a token.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -44,7 +59,7 @@ struct Request {
 /// The kubelet logs errors, so they never contain the token.
 fn respond(request: &str) -> anyhow::Result<Value> {
     let request: Request = syntax::json(request).map_err(|reason| anyhow!("cannot read the request: {reason}"))?;
-    ensure!(request.kind == "CredentialProviderRequest", "expected a CredentialProviderRequest on standard input");
+    ensure!(request.kind == REQUEST_KIND, "expected a {REQUEST_KIND} on standard input");
     ensure!(
         request.api_version == API_VERSION,
         "set apiVersion to {API_VERSION} in the configuration of this provider"

@@ -3,6 +3,7 @@
 mod controller;
 mod events;
 mod installation;
+pub(crate) mod machine;
 mod objects;
 mod running_images;
 mod stateful_set;

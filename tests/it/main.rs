@@ -29,6 +29,7 @@ mod guard;
 mod installation;
 mod issuers;
 mod kubeconfig;
+mod kubelets;
 mod kubernetes;
 mod kustomize;
 mod members;

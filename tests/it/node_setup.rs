@@ -92,7 +92,8 @@ fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
         ensure!(done, "{said}");
         Ok(said)
     };
-    let said = set_up(&["--registry=quay.io", "--mirror=https://127.0.0.1:5000", "--credentials-for", REGISTRY])?;
+    let mirror = "--mirror=https://127.0.0.1:5000";
+    let said = set_up(&["--registry=quay.io", mirror, "--credentials-for", REGISTRY, "--kubelet-version=1.34"])?;
     ensure!(said.contains("restart k3s"), "{said}");
     let directory = root.path().join("var/lib/rancher/credentialprovider");
     let provider = || {
@@ -111,11 +112,10 @@ fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
     let response: Value = serde_json::from_slice(&command.output()?.stdout)?;
     ensure!(response["auth"][REGISTRY]["password"] == "a.b.c", "{response}");
 
-    ensure!(set_up(&["--mirror=https://127.0.0.1:5000", "--credentials-for=typo.example:5000"]).is_err());
+    ensure!(set_up(&[mirror, "--credentials-for=typo.example:5000"]).is_err());
     fs::remove_dir_all(directory.join("bin"))?;
     set_up(&["--remove"])?;
-    ensure!(directory.join("bin").read_dir()?.count() == 1, "the kubelet would not start without a program");
-    ensure!(provider()?["tokenAttributes"].is_null(), "{}", provider()?);
+    ensure!(!directory.join("config.yaml").exists(), "k3s would not start with an entry that has no program");
     Ok(())
 }
 
@@ -131,7 +131,7 @@ fn the_credential_provider_stays_when_a_machine_shuts_down() -> Result<()> {
     let mirror = format!("--mirror=https://{}", closed.local_addr()?.as_socket().context("an address")?);
     let mut command = Command::new(binary()?);
     command.args(["node-setup", "--watch", "--registry", REGISTRY, "--credentials-for", REGISTRY, &mirror, "--root"]);
-    command.arg(root.path()).stdout(Stdio::null());
+    command.arg(root.path()).arg("--kubelet-version=1.34").stdout(Stdio::null());
     let mut watching = process::spawn(command)?;
     let installed = RUNTIME.block_on(until_ok(SOON, "it is installed", async || Ok(fs::read_to_string(&config)?)))?;
     ensure!(hosts.exists());

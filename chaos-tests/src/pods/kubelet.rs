@@ -59,6 +59,7 @@ impl Machine {
         let services = self.services_of(&pod).await?;
         let sandbox = self.network.lock().await.sandbox(&pod.name, &pod.host_names(), &services).await?;
         let address = sandbox.address;
+        pod.object["spec"]["nodeName"] = MACHINE.into();
         pod.object["status"]["podIP"] = address.to_string().into();
         let running = Running {
             machine: self,

@@ -55,6 +55,11 @@ impl RealKubelet {
         Ok(format!("/proc/{}/root/proc", inside.trim()).into())
     }
 
+    /// The file with its configuration.
+    pub fn configuration_file(&self) -> PathBuf {
+        self.log.with_file_name("kubelet.json")
+    }
+
     /// What the kubelet has logged, also before restarts.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()

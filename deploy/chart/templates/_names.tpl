@@ -50,19 +50,14 @@ of the pods' Services.
 {{- end }}
 
 {{/*
-Not empty if the machines get the kubelet's credential provider. Kubelets before 1.34 do not start with it, and they may be
-older than the API server. Without HTTPS, nodes refuse logins, so even public images could no longer be pulled.
+Not empty if node-setup is to install the kubelet's credential provider. It decides on each machine whether the kubelet
+starts with it; none does if the API server is older than 1.34. Without HTTPS, nodes refuse logins, so even public images
+could no longer be pulled.
 */}}
 {{- define "flotilla.credentialProvider" -}}
 {{- $auth := get .Values.settings "FLOTILLA_AUTH" -}}
 {{- $has_logins := and (ne $auth "off") (or (eq (include "flotilla.scheme" .) "https") (eq $auth "insecure")) -}}
 {{- if and $has_logins (include "flotilla.nodeSetup" .) (ne (toString .Values.nodeSetup.credentialProvider) "false") -}}
-{{- $is_supported := semverCompare ">=1.34.0-0" .Capabilities.KubeVersion.Version -}}
-{{- range (lookup "v1" "Node" "" "").items -}}
-{{- with dig "status" "nodeInfo" "kubeletVersion" "" . -}}
-{{- $is_supported = and $is_supported (semverCompare ">=1.34.0-0" .) -}}
-{{- end -}}
-{{- end -}}
-{{- if $is_supported }}true{{ end -}}
+{{- if semverCompare ">=1.34.0-0" .Capabilities.KubeVersion.Version }}true{{ end -}}
 {{- end -}}
 {{- end }}

@@ -23,7 +23,12 @@ spec:
       labels:
         app.kubernetes.io/name: {{ $name }}-node-setup
     spec:
+      {{- if include "flotilla.credentialProvider" . }}
+      serviceAccountName: {{ $name }}-node-setup
+      automountServiceAccountToken: true
+      {{- else }}
       automountServiceAccountToken: false
+      {{- end }}
       enableServiceLinks: false
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
@@ -66,6 +71,13 @@ spec:
             {{- if eq $scheme "https" }}
             - --ca=/etc/flotilla/ca/ca.crt
             {{- end }}
+          {{- if include "flotilla.credentialProvider" . }}
+          env:
+            - name: FLOTILLA_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+          {{- end }}
           resources:
             requests:
               cpu: 5m

@@ -4,6 +4,10 @@
 {{- if include "flotilla.credentialProvider" . -}}
 {{- $rule := dict "apiGroups" (list "") "resources" (list "flotilla") "verbs" (list "request-serviceaccounts-token-audience") -}}
 {{- $roles = append $roles (dict "suffix" "tokens" "group" "system:nodes" "rule" $rule) -}}
+{{- /* node-setup reads the version of its machine's kubelet. A role cannot be limited to a pod's own Node. */ -}}
+{{- $rule = dict "apiGroups" (list "") "resources" (list "nodes") "verbs" (list "get") -}}
+{{- $account := printf "%s-node-setup" (include "flotilla.name" .) -}}
+{{- $roles = append $roles (dict "suffix" "node-setup" "account" $account "rule" $rule) -}}
 {{- end -}}
 {{- if .Values.podsMayPull -}}
 {{- $rule := dict "apiGroups" (list "flotilla") "resources" (list "repositories") "verbs" (list "pull") -}}
@@ -31,5 +35,18 @@ roleRef:
   kind: ClusterRole
   name: {{ $name }}:{{ .suffix }}
 subjects:
+  {{- if .group }}
   - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: {{ quote .group }}}
+  {{- else }}
+  - {kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote $.Release.Namespace }}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ .account }}
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" $ | nindent 4 }}
+automountServiceAccountToken: false
+  {{- end }}
 {{- end }}

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use toml::{Table, Value};
 
+use super::machine::{below, matching};
+
 /// Its configuration files: k3s and RKE2 run a containerd of their own.
 const FILES: [&str; 3] = [
     "/var/lib/rancher/k3s/agent/etc/containerd/config.toml",
@@ -123,23 +125,6 @@ fn parse(path: &Path) -> anyhow::Result<Table> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Table::new()),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
-}
-
-/// The files of an import, whose name may contain an asterisk.
-fn matching(root: &Path, pattern: &Path) -> Vec<PathBuf> {
-    let name = pattern.file_name().unwrap_or_default().to_string_lossy();
-    let Some((begin, end)) = name.split_once('*') else { return vec![pattern.to_owned()] };
-    let directory = pattern.parent().unwrap_or(pattern);
-    let names = fs::read_dir(below(root, directory)).into_iter().flatten().flatten();
-    let names = names.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    let mut names: Vec<_> = names.filter(|name| name.starts_with(begin) && name.ends_with(end)).collect();
-    names.sort_unstable();
-    names.iter().map(|name| directory.join(name)).collect()
-}
-
-/// Where an absolute path of the machine is, seen from here.
-pub(super) fn below(root: &Path, path: &Path) -> PathBuf {
-    root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
 #[cfg(test)]

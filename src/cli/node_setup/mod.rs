@@ -2,15 +2,22 @@
 //! kubelet how to log in.
 
 mod containerd;
+mod evidence;
 mod files;
+mod installer;
 mod kubelet;
+mod machine;
+mod mounts;
+mod process;
 mod provider;
+mod settings;
+mod version;
 
 use std::fmt::Write as _;
+use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{env, fs};
 
 use anyhow::{Context as _, bail};
 use reqwest::Url;
@@ -20,10 +27,12 @@ use tokio::time::{sleep, timeout};
 
 use super::output::say;
 use crate::values::{pem, registry_host, text, url};
-use containerd::{Containerd, below};
+use containerd::Containerd;
+use evidence::Evidence;
 use files::Setup;
-use kubelet::Kubelet;
-use provider::Provider;
+use installer::Installer;
+use machine::below;
+use version::KubeletVersion;
 
 /// How often `--watch` looks for changes.
 const LOOK_EACH: Duration = Duration::from_secs(10);
@@ -63,10 +72,18 @@ pub(super) struct NodeSetup {
     no_fallback: bool,
 
     /// Install the kubelet's credential provider, so that pods log in to this registry with their ServiceAccounts. May be
-    /// repeated. Never name a registry that is only mirrored: it would get the pods' tokens. Kubelets before 1.34 do not
-    /// start with this provider
+    /// repeated. Never name a registry that is only mirrored: it would get the pods' tokens. The provider is only
+    /// installed if the kubelet is known to start with it, which needs Kubernetes 1.34
     #[arg(long, value_name = "HOST[:PORT]", value_parser = own_registry)]
     credentials_for: Vec<String>,
+
+    /// Version of the kubelet, such as 1.34, in case the command cannot find it out, as when you build a machine's image
+    #[arg(long, value_name = "VERSION", requires = "credentials_for")]
+    kubelet_version: Option<KubeletVersion>,
+
+    /// In a pod: name of this machine's Node, from which the version of the kubelet is read
+    #[arg(long, value_name = "NAME", env = "FLOTILLA_MACHINE")]
+    machine: Option<String>,
 
     /// Where the root directory of the machine is mounted
     #[arg(long, value_name = "DIR", default_value = "/")]
@@ -87,16 +104,18 @@ impl NodeSetup {
         if let Some(other) = self.credentials_for.iter().find(|name| !self.registries.contains(name)) {
             bail!("--credentials-for {other}: it would get the tokens of pods, but is not named with --registry");
         }
+        let evidence = Evidence::new(&self.root, self.machine.clone(), self.kubelet_version, self.watch);
+        let mut installer = Installer::new(&self.root, self.owner(), evidence);
         if self.remove {
             self.remove(|registry| self.registries.contains(registry))?;
-            self.remove_provider()?;
+            remove_provider(&mut installer)?;
         } else if self.watch {
-            super::api::run(self.follow())?;
+            super::api::run(self.follow(&mut installer))?;
         } else {
             let done = super::api::run(self.set_up())?;
             say(done);
             if !self.credentials_for.is_empty() {
-                say(self.install_provider()?);
+                say(super::api::run(installer.install(&self.credentials_for))?);
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -133,30 +152,6 @@ impl NodeSetup {
         Ok(said.trim_end().to_owned())
     }
 
-    /// Returns what an operator should know.
-    fn install_provider(&self) -> anyhow::Result<String> {
-        let kubelet = Kubelet::find(&self.root);
-        let provider = Provider::of(&self.root, &kubelet, self.owner());
-        let installed = provider.install(&env::current_exe()?, &self.credentials_for);
-        installed.context("cannot install the credential provider")?;
-        Ok(format!(
-            "{}: the credential provider is configured in {}. For pods to pull without a secret, {}",
-            self.credentials_for.join(", "),
-            kubelet.config.display(),
-            kubelet.advice
-        ))
-    }
-
-    fn remove_provider(&self) -> anyhow::Result<()> {
-        // It is in the usual place, too, if it was installed while the kubelet did not run.
-        for kubelet in [Kubelet::find(&self.root), Kubelet::usual(&self.root)] {
-            if Provider::of(&self.root, &kubelet, self.owner()).remove()? {
-                say(format_args!("removed the credential provider from {}", kubelet.config.display()));
-            }
-        }
-        Ok(())
-    }
-
     fn owner(&self) -> &str {
         self.registries.first().map_or("", String::as_str)
     }
@@ -178,7 +173,7 @@ impl NodeSetup {
     }
 
     /// Repeats the setup until SIGTERM.
-    async fn follow(&self) -> anyhow::Result<()> {
+    async fn follow(&self, installer: &mut Installer<'_>) -> anyhow::Result<()> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut told = String::new();
         loop {
@@ -186,9 +181,10 @@ impl NodeSetup {
                 Ok(done) => self.remove(|registry| !self.registries.contains(registry)).map(|()| done),
                 error => error,
             };
-            let provider = match self.credentials_for.is_empty() {
-                true => self.remove_provider().map(|()| String::new()),
-                false => self.install_provider(),
+            let provider = if self.credentials_for.is_empty() {
+                installer.remove()
+            } else {
+                installer.install(&self.credentials_for).await
             };
             let now = [now, provider].map(|done| done.unwrap_or_else(|error| format!("{error:#}; retrying")));
             let now = now.join("\n").trim_end().to_owned();
@@ -214,10 +210,15 @@ impl NodeSetup {
         self.remove(|_| true)?;
         // No node answers while a machine shuts down, either, and its kubelet must find the provider at its next start.
         match self.mirrors.first() {
-            Some(mirror) if is_deleted(mirror).await => self.remove_provider(),
+            Some(mirror) if is_deleted(mirror).await => remove_provider(installer),
             _ => Ok(()),
         }
     }
+}
+
+fn remove_provider(installer: &mut Installer<'_>) -> anyhow::Result<()> {
+    installer.remove()?.lines().for_each(say);
+    Ok(())
 }
 
 /// Whether DNS answers that the name of a node does not exist, as after its Service was deleted.

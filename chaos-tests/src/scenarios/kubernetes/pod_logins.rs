@@ -73,8 +73,8 @@ async fn steps(cluster: &mut Cluster) -> anyhow::Result<()> {
     say("node-setup finds the flags of the kubelet", flags_are_found(cluster)).await?;
     say("podsMayPull lets a new namespace pull, without a Secret", every_namespace(cluster)).await?;
     say("a token for another audience gets nothing", other_audience(cluster)).await?;
-    say("the kubelet starts after the chart is uninstalled", starts_without_chart(cluster)).await?;
-    say("an older kubelet keeps the provider off all machines", older_kubelet(&cluster.on)).await
+    say("the machine of an older kubelet loses the provider", older_kubelet(&cluster.on)).await?;
+    say("the kubelet starts after the chart is uninstalled", starts_without_chart(cluster)).await
 }
 
 impl Cluster {
@@ -135,6 +135,12 @@ async fn prepare(on: &Installation) -> anyhow::Result<()> {
     fs::write(&config, OF_OTHERS)?;
     fs::write(&other, "#!/bin/sh\n")?;
     fs::set_permissions(other, Permissions::from_mode(0o755))?;
+    // The stand-in has no process. As in a real pod, its version can only be read from the Node.
+    let process = on.pods.host_file("proc/7");
+    fs::create_dir_all(&process)?;
+    fs::write(process.join("cmdline"), "kubelet\0")?;
+    fs::write(process.join("status"), "Uid:\t0\nNSpid:\t7\n")?;
+    report_version(on, "v1.34.3").await?;
     install(on, false).await?;
     let client = first_administrator(on).await?;
     client.apply(ACCESS).await?;
@@ -147,6 +153,12 @@ async fn prepare(on: &Installation) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Sets the version of the stand-in's kubelet.
+async fn report_version(on: &Installation, version: &str) -> anyhow::Result<()> {
+    let status = json!({"status": {"nodeInfo": {"kubeletVersion": version}}}).to_string();
+    on.kubectl(&["patch", "node", "machine", "--subresource=status", "-p", &status]).await.map(drop)
+}
+
 async fn has_provider(on: &Installation) -> anyhow::Result<()> {
     until_ok(SOON, "the provider is installed", async || {
         let config = fs::read_to_string(on.pods.host_file(CONFIG))?;
@@ -156,10 +168,14 @@ async fn has_provider(on: &Installation) -> anyhow::Result<()> {
     .await
 }
 
-/// The flags of a kubelet that runs say where its providers are.
+/// The process of a kubelet shows its version, and where its providers are.
 async fn flags_are_found(cluster: &Cluster) -> anyhow::Result<()> {
     let root = tempfile::tempdir()?;
-    symlink(cluster.machine.as_ref().context("a machine")?.processes()?, root.path().join("proc"))?;
+    let machine = cluster.machine.as_ref().context("a machine")?;
+    symlink(machine.processes()?, root.path().join("proc"))?;
+    let configuration = root.path().join(machine.configuration_file().strip_prefix("/")?);
+    fs::create_dir_all(configuration.parent().context("a directory")?)?;
+    fs::copy(machine.configuration_file(), configuration)?;
     let root = format!("--root={}", root.path().display());
     let names = ["--registry", REGISTRY, "--credentials-for", REGISTRY];
     let (is_done, said) =
@@ -218,11 +234,24 @@ async fn other_audience(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.is_refused("other-audience", "401 Unauthorized").await
 }
 
+async fn older_kubelet(on: &Installation) -> anyhow::Result<()> {
+    report_version(on, "v1.33.5+k3s1").await?;
+    on.helm(&["upgrade", "flotilla", &on.chart, "-n", "flotilla", "--set", VALUES, "--force-conflicts"]).await?;
+    until_ok(SOON, "only the other provider is left", async || {
+        let config = fs::read_to_string(on.pods.host_file(CONFIG))?;
+        ensure!(!config.contains("flotilla") && config.contains("*.cloud.example"), "{config}");
+        Ok(())
+    })
+    .await
+}
+
 async fn starts_without_chart(cluster: &mut Cluster) -> anyhow::Result<()> {
     let on = &cluster.on;
     // This time, it is the only provider.
     fs::remove_file(on.pods.host_file(CONFIG))?;
-    on.helm(&["upgrade", "flotilla", &on.chart, "-n", "flotilla", "--set", VALUES, "--force-conflicts"]).await?;
+    report_version(on, "v1.34.3").await?;
+    // After a restart of the kubelet, `node-setup` asks for its version at once.
+    fs::rename(on.pods.host_file("proc/7"), on.pods.host_file("proc/8"))?;
     has_provider(on).await?;
     uninstall(on).await?;
     let config = fs::read_to_string(on.pods.host_file(CONFIG))?;
@@ -232,18 +261,4 @@ async fn starts_without_chart(cluster: &mut Cluster) -> anyhow::Result<()> {
     on.pods.kubernetes.client().delete(&node).await?.expect(&[200])?;
     cluster.restart().await?;
     until_ok(SOON, "the kubelet registers its machine", async || cluster.on.get(&node).await).await.map(drop)
-}
-
-async fn older_kubelet(on: &Installation) -> anyhow::Result<()> {
-    let installs_it = async || {
-        let arguments = ["install", "flotilla", &on.chart, "-n", "flotilla", "--set", VALUES, "--dry-run=server"];
-        let said = on.pods.kubernetes.run(&on.helm, &arguments, "").await?;
-        ensure!(said.done, "{}", said.err);
-        Ok(said.out.contains("--credentials-for"))
-    };
-    ensure!(installs_it().await?, "there is no provider although all kubelets are new");
-    let older = json!({"status": {"nodeInfo": {"kubeletVersion": "v1.33.5+k3s1"}}}).to_string();
-    on.kubectl(&["patch", "node", "machine", "--subresource=status", "-p", &older]).await?;
-    ensure!(!installs_it().await?, "the older kubelet would not start");
-    Ok(())
 }

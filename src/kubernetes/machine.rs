@@ -1,0 +1,38 @@
+//! What the API server knows about one machine, for `flotilla node-setup`.
+
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::GetParams;
+use tokio::time::timeout;
+
+use super::{ANSWER_LIMIT, client};
+
+/// The annotations in which k3s and RKE2 record their command line. They hide it from other processes.
+const ARGUMENTS: [&str; 2] = ["k3s.io/node-args", "rke2.io/node-args"];
+
+/// What a kubelet last reported about itself.
+#[derive(Debug)]
+pub(crate) struct KubeletReport {
+    /// Such as `v1.34.1+k3s1`; empty if there is none yet.
+    pub(crate) version: String,
+    /// The arguments of k3s or RKE2, as JSON.
+    pub(crate) arguments: Option<String>,
+}
+
+/// Reads the Node with this name, as the ServiceAccount of this pod.
+///
+/// # Errors
+/// This is not a pod with a token, or the API server does not answer or refuses.
+pub(crate) async fn kubelet_report(name: &str) -> anyhow::Result<KubeletReport> {
+    let client = client(None).await?.context("this is not a pod with the token of a ServiceAccount")?;
+    let nodes = Api::<Node>::all(client);
+    // Every machine asks, so the API server may answer from its cache.
+    let node = timeout(ANSWER_LIMIT, nodes.get_with(name, &GetParams::any())).await;
+    let node = node.context("the API server does not answer")??;
+    let mut annotations = node.metadata.annotations.unwrap_or_default();
+    Ok(KubeletReport {
+        version: node.status.and_then(|status| status.node_info).map(|info| info.kubelet_version).unwrap_or_default(),
+        arguments: ARGUMENTS.into_iter().find_map(|name| annotations.remove(name)),
+    })
+}

@@ -1,0 +1,179 @@
+//! `flotilla node-setup` only gives a kubelet the credential provider if that kubelet starts with it.
+//! `chaos-tests pod-logins` shows that a real one does.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::cluster::binary;
+use chaos_tests::pods;
+use tempfile::TempDir;
+
+use crate::fixture::{RUNTIME, flotilla};
+
+const REGISTRY: &str = "--registry=registry.example:5000";
+const INSTALL: [&str; 2] = ["--mirror=https://127.0.0.1:5000", "--credentials-for=registry.example:5000"];
+
+const CONFIG: &str = "etc/kubernetes/credential-provider/config.yaml";
+const PROGRAM: &str = "etc/kubernetes/credential-provider/bin/flotilla-registry.example-5000";
+const CONFIG_OF_K3S: &str = "var/lib/rancher/credentialprovider/config.yaml";
+
+const GATE: &str = "KubeletServiceAccountTokenForCredentialProviders";
+const NOEXEC_ETC: &str = "1 1 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 8:2 / /etc rw,noexec - ext4 /dev/sda2 rw\n";
+
+/// The root directory of a machine.
+struct Machine(TempDir);
+
+impl Machine {
+    fn with_kubelet(version: &str, flags: &str) -> Result<Self> {
+        let machine = Self(tempfile::tempdir()?);
+        machine.program("usr/bin/kubelet", &format!("Kubernetes {version}"))?;
+        machine.write("proc/7/status", "Uid:\t0\t0\t0\t0\nNSpid:\t7\n")?;
+        machine
+            .write("proc/7/cmdline", &format!("/usr/bin/kubelet --config=/kubelet.yaml {flags}").replace(' ', "\0"))?;
+        machine.write("kubelet.yaml", "kind: KubeletConfiguration\n")?;
+        Ok(machine)
+    }
+
+    fn with_k3s() -> Result<Self> {
+        let machine = Self(tempfile::tempdir()?);
+        fs::create_dir_all(machine.path("var/lib/rancher/k3s/agent"))?;
+        machine.program("usr/local/bin/k3s", "k3s version v1.34.1+k3s1")?;
+        Ok(machine)
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        self.0.path().join(path)
+    }
+
+    fn write(&self, path: &str, text: &str) -> Result<()> {
+        fs::create_dir_all(self.path(path).parent().context("a directory")?)?;
+        Ok(fs::write(self.path(path), text)?)
+    }
+
+    fn program(&self, path: &str, output: &str) -> Result<()> {
+        self.write(path, &format!("#!/bin/sh\necho {output}\n"))?;
+        Ok(fs::set_permissions(self.path(path), Permissions::from_mode(0o755))?)
+    }
+
+    fn set_up(&self, more: &[&str]) -> Result<(bool, String)> {
+        let root = format!("--root={}", self.0.path().display());
+        RUNTIME.block_on(flotilla(&[&["node-setup", &root, REGISTRY], more].concat()))
+    }
+
+    fn succeeds(&self, more: &[&str]) -> Result<String> {
+        let (is_done, said) = self.set_up(more)?;
+        ensure!(is_done, "{said}");
+        Ok(said)
+    }
+
+    /// The command fails for this reason, and no entry asks for tokens afterwards.
+    fn is_refused(&self, more: &[&str], reason: &str) -> Result<String> {
+        let (is_done, said) = self.set_up(&[&INSTALL, more].concat())?;
+        ensure!(!is_done && said.contains(reason) && !self.has_entry(), "expected {reason}: {said}");
+        Ok(said)
+    }
+
+    fn has_entry(&self) -> bool {
+        let texts = [CONFIG, CONFIG_OF_K3S].map(|config| fs::read_to_string(self.path(config)).unwrap_or_default());
+        texts.concat().contains("tokenAttributes")
+    }
+}
+
+#[test]
+fn a_kubelet_that_would_not_start_gets_no_entry_but_containerd_is_set_up() -> Result<()> {
+    let gate = |value| format!("--feature-gates={GATE}={value}");
+    for (version, flags, reason) in [
+        ("v1.33.5", String::new(), "version 1.33"),
+        ("v1.33.5", gate(true), "version 1.33"),
+        ("v1.34.1", gate(false), "is off in the command line"),
+    ] {
+        let machine = Machine::with_kubelet(version, &flags)?;
+        machine.is_refused(&[], reason)?;
+        ensure!(!machine.path("etc/kubernetes").exists() && machine.path("etc/containerd/certs.d").exists());
+    }
+    Ok(())
+}
+
+#[test]
+fn doubt_prevents_a_new_entry_and_keeps_an_existing_one() -> Result<()> {
+    let machine = Machine::with_kubelet("v0.0.0-master", "")?;
+    machine.is_refused(&[], "--kubelet-version")?;
+    machine.is_refused(&["--kubelet-version=1.34", "--machine=a"], "cannot read the Node")?;
+    machine.succeeds(&[&INSTALL[..], &["--kubelet-version=1.34"]].concat())?;
+    fs::remove_file(machine.path("kubelet.yaml"))?;
+    fs::remove_file(machine.path(PROGRAM))?;
+    let said = machine.succeeds(&INSTALL)?;
+    ensure!(said.contains("it stays") && said.contains("/kubelet.yaml"), "{said}");
+    ensure!(machine.has_entry() && machine.path(PROGRAM).exists());
+    Ok(())
+}
+
+#[test]
+fn an_entry_is_replaced_with_a_placeholder_once_the_next_start_would_fail() -> Result<()> {
+    let machine = Machine::with_kubelet("v1.34.1", "")?;
+    machine.succeeds(&INSTALL)?;
+    machine.write("kubelet.yaml", &format!("featureGates: {{{GATE}: false}}"))?;
+    let said = machine.is_refused(&[], "is off in /kubelet.yaml")?;
+    ensure!(said.contains("--image-credential-provider-config"), "{said}");
+    ensure!(fs::read_to_string(machine.path(CONFIG))?.contains("removed.invalid") && machine.path(PROGRAM).is_file());
+    Ok(())
+}
+
+#[test]
+fn k3s_is_left_without_a_file_when_its_last_entry_is_harmful_or_removed() -> Result<()> {
+    let machine = Machine::with_k3s()?;
+    machine.succeeds(&INSTALL)?;
+    ensure!(machine.has_entry());
+    machine.succeeds(&["--remove"])?;
+    ensure!(!machine.path(CONFIG_OF_K3S).exists());
+    machine.succeeds(&INSTALL)?;
+    machine.write("etc/rancher/k3s/config.yaml", &format!("kubelet-arg: ['feature-gates={GATE}=false']"))?;
+    machine.is_refused(&[], "/etc/rancher/k3s/config.yaml")?;
+    ensure!(!machine.path(CONFIG_OF_K3S).exists());
+    Ok(())
+}
+
+/// This process may run programs in the directory. Only the mounts of the kubelet forbid it.
+#[test]
+fn on_a_noexec_mount_of_the_kubelet_the_placeholder_is_a_link_or_the_flags_are_named() -> Result<()> {
+    let machine = Machine::with_kubelet("v1.34.1", "")?;
+    machine.succeeds(&INSTALL)?;
+    machine.write("proc/7/mountinfo", NOEXEC_ETC)?;
+    let said = machine.is_refused(&[], "noexec")?;
+    ensure!(said.contains("Remove --image-credential-provider-config and"), "{said}");
+    machine.program("bin/false", "")?;
+    machine.succeeds(&["--remove"])?;
+    ensure!(fs::read_link(machine.path(PROGRAM))? == Path::new("/bin/false"));
+    fs::remove_file(machine.path("proc/7/mountinfo"))?;
+    machine.succeeds(&INSTALL)?;
+    ensure!(machine.has_entry() && !machine.path(PROGRAM).is_symlink());
+    Ok(())
+}
+
+#[test]
+fn a_copy_that_does_not_run_gets_no_entry() -> Result<()> {
+    if !pods::allowed()? {
+        return Ok(());
+    }
+    // Without the mounts of the machine, those of the command count. With them, only the trial shows the problem.
+    for (mountinfo, reason) in [("", "noexec"), ("1 1 8:1 / / rw - ext4 /dev/sda1 rw\n", "does not run there")] {
+        let machine = Machine::with_k3s()?;
+        machine.write("proc/1/mountinfo", mountinfo)?;
+        let programs = machine.path("var/lib/rancher/credentialprovider/bin");
+        fs::create_dir_all(&programs)?;
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", "mount -t tmpfs -o noexec tmpfs \"$0\" && exec \"$@\""]).arg(programs);
+        let output = command
+            .arg(binary()?)
+            .args(["node-setup", REGISTRY, "--root"])
+            .arg(machine.0.path())
+            .args(INSTALL)
+            .output()?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        ensure!(said.contains(reason) && !machine.path(CONFIG_OF_K3S).exists(), "expected {reason}: {said}");
+    }
+    Ok(())
+}
