@@ -201,7 +201,7 @@ pub(crate) fn remedy(data_dir: &Path) -> String {
     format!(
         "cannot use the data in {0}. If the disk is healthy and other nodes have a quorum, run `flotilla node rebuild \
          --data-dir {0} --url URL --yes` with the URL of one of them, and restart this node: it copies everything from \
-         there. Otherwise, restore a backup",
+         there, and keeps its blobs. Otherwise, keep this directory, and restore a backup into a new one",
         data_dir.display()
     )
 }

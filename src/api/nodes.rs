@@ -111,7 +111,8 @@ async fn replace(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpR
         let replaced = match named.find_map(|new| Some((replaced_by(&members, new, reachable)?, new.id))) {
             Some((old, by)) => take_away(&node.consensus, old, Removal::Replaced { by }).await,
             None => Err(HttpError::conflict(format!(
-                "there is nothing to replace: stop the old {name}, and start the new one with an empty data directory"
+                "there is nothing to replace: the old {name} must be unreachable, and a new node with its name must have \
+                 joined with an empty data directory. Keep the old disk until the cluster is healthy"
             ))),
         };
         // For about a second after a restart, the old id may still count as reachable, and the new one not yet.

@@ -68,7 +68,8 @@ pub(super) struct Decommission {
 
 /// Replace a member that lost its disk with the new node of the same name.
 ///
-/// Start the new node with an empty data directory first. It joins with a new id and copies its data from the others.
+/// Start the new node with an empty data directory first. It joins with a new id and copies its data from the others. If
+/// the old disk still exists, keep it until the cluster is healthy.
 #[derive(Debug, clap::Args)]
 pub(super) struct Replace {
     /// The name of the node
@@ -81,7 +82,7 @@ pub(super) struct Replace {
 /// Remove a member for good.
 ///
 /// This is refused if the cluster would lose its majority, or if the last copy of a blob might be lost. To join again,
-/// run `flotilla node rebuild` on the node, or give it an empty data directory.
+/// run `flotilla node rebuild` on the node, which keeps its blobs.
 #[derive(Debug, clap::Args)]
 pub(super) struct Remove {
     /// The name of the member, or its id if the name is not unique

@@ -65,10 +65,13 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
         let remedy = "Run `flotilla node rebuild` on its machine, and restart it".to_owned();
         (ProblemKind::DiskLost, "lost data, because its disk is an older copy", remedy)
     } else if !node.reachable {
-        let remedy = format!(
-            "Start it, or check the network. If it is gone for good, start an empty node with its name and run \
- `flotilla node replace {name}`, or shrink the cluster with `flotilla node remove {name}`"
-        );
+        let mut remedy = "Start it, or check the network. Keep its data: it may have the only copy of images".to_owned();
+        if voters_to_spare(nodes).is_some() {
+            remedy += &format!(
+                ". If its disk is lost, start a new node with its name and run `flotilla node replace {name}`, or shrink \
+                 the cluster with `flotilla node remove {name}`"
+            );
+        }
         (ProblemKind::NodeAway, "is unreachable", remedy)
     } else {
         return None;

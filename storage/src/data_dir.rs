@@ -51,7 +51,7 @@ pub fn inspect(dir: &Path) -> Result<bool, StorageError> {
         };
         let what = format!(
             "Flotilla {release} wrote the data directory {} in format {found}, but Flotilla {RELEASE} uses format \
-             {DATA_FORMAT}: run Flotilla {release} on this node, or give it an empty data directory{copy}",
+             {DATA_FORMAT}: run Flotilla {release} on this node{copy}",
             dir.display()
         );
         return Err(StorageError::Incompatible { what });
@@ -118,7 +118,7 @@ mod tests {
         assert!(
             newer.contains("Flotilla 7.0.1 wrote") && newer.contains("in format 9") && newer.contains("uses format 2")
         );
-        assert!(!newer.contains("flotilla import"), "{newer}");
+        assert!(newer.ends_with("run Flotilla 7.0.1 on this node"), "{newer}");
         let older = refusal("flotilla 1\n");
         assert!(older.contains("run Flotilla 0.1.0") && older.contains("`flotilla import http://OLD-NODE"), "{older}");
         std::fs::write(data.join(FORMAT_FILE), "flotilla 2\nrelease 0.2.99\n").unwrap();

@@ -42,7 +42,7 @@ pub enum StorageError {
     },
     /// The data directory is not empty, and was not created by Flotilla.
     #[error(
-        "{} contains `{name}`, so it is neither empty nor a data directory of Flotilla. Use an empty or new one",
+        "{} contains `{name}`, so it is neither empty nor a data directory of Flotilla. Use another directory",
         folder.display()
     )]
     Foreign {

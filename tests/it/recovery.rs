@@ -271,3 +271,69 @@ async fn lose_a_row(cluster: &Cluster) -> Result<()> {
     }
     Ok(())
 }
+
+/// Gives the nodes with these numbers new peer ports, on which they listen. They still advertise the old ones.
+fn listen_elsewhere(cluster: &mut Cluster, moved: &[usize]) -> Result<Vec<String>> {
+    let mut addresses: Vec<_> = cluster.nodes().iter().map(|node| node.peer_address.clone()).collect();
+    for (number, port) in moved.iter().zip(chaos_tests::ports::free(moved.len())?) {
+        addresses[*number] = format!("127.0.0.1:{port}");
+    }
+    for number in moved {
+        let node = cluster.node_mut(*number);
+        let old = std::mem::replace(&mut node.peer_address, addresses[*number].clone());
+        node.set_argument("--peer-advertise", &old);
+        node.set_argument("--peer-listen", &addresses[*number]);
+        node.set_argument("--peers", &addresses.join(","));
+    }
+    Ok(addresses)
+}
+
+#[test]
+fn nodes_with_new_addresses_keep_their_data_and_move_as_the_manual_says() -> Result<()> {
+    RUNTIME.block_on(chaos_tests::fixture::on_own_cluster(Options::default(), async |cluster| {
+        let image = Image::random(&mut rand::rng(), &[100_000]);
+        let pushed = cluster.client().push("app", "v1", &image, Way::Put).await?;
+        let succeeds = async |cluster: &Cluster, node: usize, arguments: &[&str]| {
+            until_ok(SOON, &arguments.join(" "), async || {
+                let (done, said) = on_data(cluster, node, arguments, 0).await?;
+                ensure!(done, "{said}");
+                Ok(())
+            })
+            .await
+        };
+
+        // One node.
+        cluster.node(2).stop().await?;
+        let addresses = listen_elsewhere(cluster, &[2])?;
+        cluster.node_mut(2).set_argument("--peer-advertise", &addresses[2]);
+        cluster.node(2).restart()?;
+        until_ok(SOON, "the node stops", async || {
+            ensure!(!cluster.node(2).alive(), "it runs");
+            Ok(())
+        })
+        .await?;
+        let said = cluster.node(2).log().lines().last().unwrap_or_default().to_owned();
+        ensure!(said.contains("Keep its data directory") && !said.contains("empty"), "{said}");
+        succeeds(cluster, 2, &["node", "rebuild", "--yes"]).await?;
+        cluster.node(2).restart()?;
+        cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;
+
+        // All nodes.
+        cluster.nodes().iter().for_each(|node| node.kill());
+        let addresses = listen_elsewhere(cluster, &[0, 1, 2])?;
+        cluster.node(0).restart()?;
+        succeeds(cluster, 0, &["cluster", "recover", "--yes"]).await?;
+        cluster.node(0).stop().await?;
+        for (number, address) in addresses.iter().enumerate() {
+            cluster.node_mut(number).set_argument("--peer-advertise", address);
+        }
+        cluster.node(0).restart()?;
+        cluster.settled(&[cluster.node(0)], RECOVERED_WITHIN).await?;
+        for number in [1, 2] {
+            succeeds(cluster, number, &["node", "rebuild", "--yes"]).await?;
+            cluster.node(number).restart()?;
+        }
+        cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), RECOVERED_WITHIN).await?;
+        Ok(cluster.client_of(cluster.node(2)).verify(&pushed).await?)
+    }))
+}

@@ -231,7 +231,7 @@ async fn not_recognised(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     };
     until_ok(SOON, "the node that is away is removed", removed).await?;
-    ends(cluster.node(2), &["was removed from the cluster", "empty data directory"]).await?;
+    ends(cluster.node(2), &["was removed from the cluster", "flotilla node rebuild"]).await?;
     has_voters(cluster, 1, 2, 2).await?;
     push_small(cluster, "who/app", "v1").await.map(drop)
 }

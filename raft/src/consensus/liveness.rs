@@ -228,7 +228,8 @@ impl Liveness {
                 if removed_since.is_some_and(|since| since.elapsed() > REMOVED_AFTER) {
                     self.shared.dismissed.send_replace(Some(format!(
                         "node {:012x} was removed from the cluster. After `flotilla node rebuild`, a restart lets it join \
-                         again with its blobs; otherwise, give it an empty data directory",
+                         again with its blobs. Keep its data directory until `flotilla status` on a member reports no missing \
+                         blobs",
                         self.shared.own_id
                     )));
                 }

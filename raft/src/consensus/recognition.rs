@@ -60,8 +60,8 @@ async fn ask_peers(options: &Options, client: &RaftClient, own: Uuid) -> Verdict
 pub(crate) fn twin(own_id: NodeId, address: &str, pong: &Pong) -> Option<String> {
     (pong.id == own_id && pong.process != this_process()).then(|| {
         format!(
-            "node {own_id:012x} is already running at {address}: this data directory is a copy; give this node an \
-             empty one"
+            "node {own_id:012x} is already running at {address}: this data directory is a copy. To add a node, set \
+             `data_dir` to a new directory"
         )
     })
 }
@@ -86,9 +86,11 @@ pub(crate) async fn check(
     for _ in 0..ATTEMPTS {
         check_with_others(options, client, cluster, known).await?;
     }
+    // There may be no other node, or all of them may have been moved.
     Err(format!(
-        "the other nodes know this node as {known}, but its `peer_advertise` is {configured}: change it back, or give \
-         this node an empty data directory to join as a new node"
+        "this node is a member of its cluster as {known}, but its `peer_advertise` is {configured}: change it back. Keep \
+         its data directory, which may have the only copy of images. To move nodes, see \"Change addresses\" in \
+         docs/recovery.md"
     ))
 }
 
@@ -113,7 +115,7 @@ async fn check_with_others(
     if let (Verdict::Foreign(other), Some(cluster)) = (peers, cluster) {
         return Err(format!(
             "this data directory belongs to cluster {cluster}, but all peers belong to other clusters, such as \
-             {other}: give this node the data directory of its cluster, or an empty one to join as a new node"
+             {other}: correct `peers` or `data_dir`. Keep this directory: the peers may not have its images"
         ));
     }
     Ok(())
