@@ -82,8 +82,8 @@ impl Node {
         let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
         let (readiness, tasks, requests) = (Readiness::default(), Tasks::default(), RequestMetrics::default());
         let documents = InForce::default();
-        let (uploads, upkeep) =
-            (Uploads::new(blobs.clone()), Upkeep::new(blobs.clone(), documents.clone(), installation.clone()));
+        let uploads = Uploads::new(blobs.clone());
+        let upkeep = Upkeep::new(blobs.clone(), documents.clone(), readiness.clone(), installation.clone());
         let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone(), documents.clone()));
         let fetcher = Fetcher::new(blobs.clone(), oci.clone(), upkeep.clone());
         let needs_login = config.auth != Auth::Off;

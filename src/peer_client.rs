@@ -237,8 +237,13 @@ impl PeerClient {
     }
 
     /// The problems and tasks of the peer. Releases before 0.13 answer 404.
-    pub(crate) async fn health<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
-        self.read(peer, "/health", limit).await
+    pub(crate) async fn health<T: DeserializeOwned>(
+        &self,
+        peer: &Member,
+        counts: bool,
+        limit: Duration,
+    ) -> Result<T, PeerError> {
+        self.read(peer, &format!("/health?counts={counts}"), limit).await
     }
 
     /// What the peer reports about its last hour.

@@ -77,6 +77,10 @@ const PROMISE_LAG_MAX: u64 = REQUESTS_WINDOW / 2;
 /// it once had all of them.
 const LAG_MAX: u64 = 1000;
 
+/// Releases that support this level only report the layout revision 0 for incomplete counts of blobs. Older ones also report it
+/// for complete counts of the first layout.
+const MARKS_INCOMPLETE_COUNTS: u32 = 6;
+
 /// The Raft group as this node sees it.
 #[derive(Debug, Clone)]
 pub struct RaftStatus {
@@ -304,7 +308,7 @@ impl Consensus {
         if id == self.node_id() { Some(self.pong(id)) } else { self.inner.liveness.pong(id) }
     }
 
-    /// Blobs stored as files that newly applied commands name.
+    /// Blobs stored as files that newly applied commands name. They are sent just before the commands count as applied.
     pub fn applied_blobs(&self) -> broadcast::Receiver<AppliedBlob> {
         self.inner.watches.blobs.subscribe()
     }
@@ -357,7 +361,19 @@ impl Consensus {
 
     /// Sets what this node reports about its blobs to the others.
     pub fn set_blob_counts(&self, counts: BlobCounts) {
-        *self.inner.blobs.lock() = counts;
+        // The first layout has the revision 0, which would mean that nothing was compared. Entry 1 never changes it.
+        *self.inner.blobs.lock() = BlobCounts { layout_revision: counts.layout_revision.max(1), ..counts };
+    }
+
+    /// As [`Consensus::set_blob_counts`], while this node may lack blobs that it has not looked for yet.
+    pub fn set_incomplete_blob_counts(&self, counts: BlobCounts) {
+        *self.inner.blobs.lock() = BlobCounts { layout_revision: 0, ..counts };
+    }
+
+    /// Whether a node has compared all its blobs with the current layout, so that its count of missing ones means something.
+    pub fn has_compared(&self, pong: &Pong) -> bool {
+        let lowest = u64::from(pong.levels.highest >= MARKS_INCOMPLETE_COUNTS);
+        pong.blobs.layout_revision >= self.layout_revision().max(lowest)
     }
 
     /// Sets the fingerprint of the secrets in use, which this node reports to the others.

@@ -318,8 +318,8 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let store = self.store.clone();
         let rules = spawn_blocking(move || load_rules(&store));
         self.rules.send_replace(Arc::new(rules.await.map_err(io::Error::other)??));
-        self.progress.send_replace(progress);
         let _ = self.blobs.send(AppliedBlob::Everything);
+        self.progress.send_replace(progress);
         tracing::info!(log_index = self.progress.borrow().index, "snapshot installed");
         Ok(())
     }

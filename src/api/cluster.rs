@@ -5,7 +5,7 @@ use flotilla_storage::StorageError;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::repositories::{Sort, first_by};
-use super::status::ClusterStatus;
+use super::status::{ClusterStatus, Verdict};
 use crate::cluster::recovery::is_recovery_requested;
 use crate::health::{self, Health};
 use crate::http::error::{HttpError, blocking_http};
@@ -70,11 +70,12 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
     let consensus = &node.consensus;
     let none_yet = || HttpError::unavailable("this node does not belong to a cluster yet");
     let cluster_id = consensus.registry().cluster_id()?.ok_or_else(none_yet)?;
-    let (raft, nodes) = (consensus.status(), health::members::members(consensus));
-    let Health { problems, tasks } = health::of_cluster(node, &nodes).await?;
+    let (raft, mut nodes) = (consensus.status(), health::members::members(consensus));
+    let Health { problems, tasks, .. } = health::of_cluster(node, &mut nodes).await?;
     let (id, replicas) = (cluster_id.to_string(), consensus.fewest_replicas());
     let mut status =
         ClusterStatus { tasks, ..ClusterStatus::new(id, raft.term, raft.commit_index, nodes, problems, replicas) };
+    status.counts_confirmed = status.verdict != Verdict::NoQuorum;
     status.upgrade = consensus.upgrade_waits_for();
     status.responded = node_id_text(consensus.node_id());
     status.level = consensus.level();

@@ -32,6 +32,9 @@ pub(crate) struct ClusterStatus {
     /// The blobs that nodes still have to fetch from each other; missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) moving: Option<Moving>,
+    /// Whether the nodes were asked to count their blobs for this response. Missing without a quorum, and before release 0.13.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) counts_confirmed: bool,
     /// The Raft term of the node that responded.
     pub(crate) term: u64,
     /// The log index up to which entries are committed, as far as this node knows.
@@ -127,6 +130,7 @@ impl ClusterStatus {
             verdict,
             failures_tolerated,
             moving,
+            counts_confirmed: false,
             term,
             commit_index,
             level: 0,

@@ -189,6 +189,13 @@ impl Tally {
         listed.take(limit).map(|(digest, size)| (*digest, *size)).collect()
     }
 
+    /// All missing blobs with their sizes in bytes; `None` if there are more than `limit`, or no node has one of them.
+    pub(crate) fn all_missing(&self, limit: usize) -> Option<HashMap<Digest, u64>> {
+        let state = self.state.lock();
+        let are_listed = state.listed_missing.len() == state.missing.len();
+        (are_listed && state.missing.len() <= limit && state.nowhere.is_empty()).then(|| state.listed_missing.clone())
+    }
+
     /// Some blobs that belong to other nodes.
     pub(crate) fn surplus(&self) -> Vec<Digest> {
         self.state.lock().listed_surplus.iter().copied().collect()

@@ -8,8 +8,8 @@ use super::input::duration;
 use super::output::{complain, table};
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::health::members::{NodeStatus, Role};
-use crate::health::of_members::of_members;
-use crate::health::tasks::TaskStatus;
+use crate::health::of_members::{copies, of_members};
+use crate::health::tasks::{TaskStatus, has_just_started};
 use crate::problems::Problem;
 
 /// Exit status if no node answered.
@@ -51,15 +51,24 @@ impl Status {
         if status.problems.is_empty() {
             status.problems = of_members(&status.nodes);
         }
+        if !self.tasks {
+            status.tasks.clear();
+        }
         self.query.show(&status, render)?;
         Ok(if status.verdict == Verdict::Healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     /// The first healthy status, or the last answer when the time is up. Nodes may be restarting in the meantime.
     async fn ask(&self) -> anyhow::Result<ClusterStatus> {
-        let (began, path) = (Instant::now(), if self.tasks { "/api/v1/cluster?tasks=true" } else { "/api/v1/cluster" });
+        let began = Instant::now();
+        let path = if self.tasks || self.wait.is_some() { "/api/v1/cluster?tasks=true" } else { "/api/v1/cluster" };
         loop {
-            let status = self.query.node.page::<ClusterStatus>(path).await.map(|(status, _)| status);
+            let mut status = self.query.node.page::<ClusterStatus>(path).await.map(|(status, _)| status);
+            if let Ok(status) = &mut status
+                && self.wait.is_some()
+            {
+                distrust_recent_starts(status);
+            }
             let is_final = match &status {
                 Ok(status) => status.verdict == Verdict::Healthy && !awaits_vote(&status.nodes),
                 Err(failure) => matches!(failure, Failure::Final(_)),
@@ -69,6 +78,18 @@ impl Status {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
+    }
+}
+
+/// Corrects the verdict of a node of release 0.12.1, which trusts the counts of nodes that have just started.
+fn distrust_recent_starts(status: &mut ClusterStatus) {
+    if status.counts_confirmed || status.verdict != Verdict::Healthy {
+        return;
+    }
+    for node in status.nodes.iter_mut().filter(|node| node.reachable && has_just_started(&status.tasks, &node.name)) {
+        node.distrust_counts();
+        status.problems.splice(..0, node.blobs.and_then(|blobs| copies(&node.name, blobs)));
+        status.verdict = Verdict::Degraded;
     }
 }
 

@@ -37,8 +37,7 @@ fn needs_this_node(consensus: &Consensus, complete: &mut BTreeSet<NodeId>) -> Op
     }
     for member in others() {
         let Some(pong) = consensus.pong_of(member.id) else { continue };
-        let blobs = pong.blobs;
-        if blobs.missing == blobs.nowhere && blobs.layout_revision >= consensus.layout_revision() {
+        if pong.blobs.missing == pong.blobs.nowhere && consensus.has_compared(&pong) {
             complete.insert(member.id);
         } else if !complete.contains(&member.id) {
             return Some(format!("{} has not copied all of its blobs yet", member.record.name));

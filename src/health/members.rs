@@ -1,6 +1,6 @@
 //! The members of the cluster, as this node knows them from its pings.
 
-use flotilla_raft::{Consensus, Member, NodeId};
+use flotilla_raft::{BlobCounts, Consensus, Member, NodeId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -85,12 +85,27 @@ pub(crate) struct Blobs {
     /// The maximum rate at which it fetches missing blobs, in bytes per second.
     #[serde(default)]
     pub(crate) fetch_rate: u64,
-    /// Whether it has checked which blobs it should have since the members of the cluster last changed.
+    /// Whether these counts are complete: the node has caught up, and has checked which blobs it should have.
     #[serde(default)]
     pub(crate) compared: bool,
 }
 
+impl NodeStatus {
+    /// Records that its count of missing blobs proves nothing.
+    pub(crate) fn distrust_counts(&mut self) {
+        if let Some(blobs) = &mut self.blobs {
+            blobs.compared = false;
+        }
+    }
+}
+
 impl Blobs {
+    pub(super) fn new(counts: BlobCounts, compared: bool) -> Self {
+        let BlobCounts { held, held_bytes, missing, missing_bytes, nowhere, nowhere_bytes, surplus, .. } = counts;
+        let fetch_rate = counts.repair_rate;
+        Self { held, held_bytes, missing, missing_bytes, nowhere, nowhere_bytes, surplus, fetch_rate, compared }
+    }
+
     /// Whether nothing on a drained node is needed any more.
     pub(crate) fn is_drained(&self) -> bool {
         self.compared && self.held == 0 && self.surplus == 0
@@ -134,17 +149,7 @@ fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, c
         version: pong.as_ref().map(|pong| pong.version.clone()),
         applied_index: pong.as_ref().map(|pong| pong.applied_index),
         lag: pong.as_ref().map(|pong| commit_index.saturating_sub(pong.applied_index)),
-        blobs: pong.as_ref().map(|pong| Blobs {
-            held: pong.blobs.held,
-            held_bytes: pong.blobs.held_bytes,
-            missing: pong.blobs.missing,
-            missing_bytes: pong.blobs.missing_bytes,
-            nowhere: pong.blobs.nowhere,
-            nowhere_bytes: pong.blobs.nowhere_bytes,
-            surplus: pong.blobs.surplus,
-            fetch_rate: pong.blobs.repair_rate,
-            compared: pong.blobs.layout_revision >= consensus.layout_revision(),
-        }),
+        blobs: pong.as_ref().map(|pong| Blobs::new(pong.blobs, consensus.has_compared(pong))),
         zone: member.seat.zone.clone(),
         draining: member.seat.draining,
         clock_off_ms: consensus.clock_off_ms(member.id),

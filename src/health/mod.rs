@@ -11,15 +11,16 @@ use std::time::{Duration, Instant};
 use actix_web::web::Data;
 use flotilla_raft::Member;
 use flotilla_storage::StorageError;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use crate::blocking::blocking;
 use crate::node::Node;
+use crate::node_id::node_id_text;
 use crate::peer_client::PeerError;
 use crate::problems::{Problem, ProblemKind};
-use members::NodeStatus;
+use members::{Blobs, NodeStatus};
 use tasks::TaskStatus;
 
 /// How often a node looks by itself. A request for the status looks again.
@@ -36,6 +37,9 @@ const EXPIRES_SOON: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 pub(crate) struct Health {
     pub(crate) problems: Vec<Problem>,
     pub(crate) tasks: Vec<TaskStatus>,
+    /// The blobs of one node, counted for this request. Releases before 0.13 do not send this.
+    #[serde(default)]
+    pub(crate) blobs: Option<Blobs>,
 }
 
 /// Starts the task that keeps the node's list of problems up to date.
@@ -47,18 +51,42 @@ pub(crate) fn watch(node: &Data<Node>) {
     });
 }
 
-/// What only this node knows.
-pub(crate) async fn own(node: Data<Node>) -> Result<Health, StorageError> {
-    blocking(move || Health { problems: node.problems.dated(of_node::of_node(&node)), tasks: tasks::statuses(&node) })
-        .await
+/// What only this node knows. With `counts`, it first catches up and counts its blobs, which may take a second.
+pub(crate) async fn own(node: Data<Node>, counts: bool) -> Result<Health, StorageError> {
+    let blobs = if counts { own_blobs(&node).await } else { None };
+    blocking(move || {
+        let mut problems = of_node::of_node(&node);
+        // A caller of release 0.12.1 only reads the problems.
+        problems.extend(blobs.and_then(|blobs| of_members::copies(&node.config.name, blobs)));
+        Health { problems: node.problems.dated(problems), tasks: tasks::statuses(&node), blobs }
+    })
+    .await
 }
 
 /// What this node sees, and what the reachable ones know of themselves. Problems that change the verdict come first.
-pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Health, StorageError> {
-    let (mut problems, mut tasks) = (node.problems.dated(look(node, nodes).await?), tasks::statuses(node));
+///
+/// If there is a quorum, this replaces the counts of blobs in `nodes` with those that cover everything committed so far.
+pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> Result<Health, StorageError> {
+    let counts = members::voters_to_spare(nodes).is_some();
     let (members, this) = (node.consensus.members(), node.consensus.node_id());
-    let others = members.iter().filter(|member| member.id != this && node.consensus.reachable(member.id));
-    for other in join_all(others.map(|member| ask(node, member))).await {
+    let is_reachable = |member: &&Member| nodes.iter().any(|one| one.reachable && one.id == node_id_text(member.id));
+    let others: Vec<_> = members.iter().filter(|member| member.id != this).filter(is_reachable).collect();
+    let own = async { if counts { own_blobs(node).await } else { None } };
+    let (own, reports) = join(own, join_all(others.iter().map(|member| ask(node, member, counts)))).await;
+    for status in nodes.iter_mut().filter(|_| counts) {
+        if status.id == node_id_text(this) {
+            status.blobs = own.or(status.blobs);
+        } else if let Some((_, report)) =
+            others.iter().zip(&reports).find(|(other, _)| status.id == node_id_text(other.id))
+        {
+            status.blobs = report.blobs.or(status.blobs);
+            if report.blobs.is_none() && tasks::has_just_started(&report.tasks, &status.name) {
+                status.distrust_counts();
+            }
+        }
+    }
+    let (mut problems, mut tasks) = (node.problems.dated(look(node, nodes).await?), tasks::statuses(node));
+    for other in reports {
         tasks.extend(other.tasks);
         for problem in other.problems {
             match problems.iter_mut().find(|known| known.key() == problem.key() && known.message == problem.message) {
@@ -73,7 +101,16 @@ pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &[NodeStatus]) -> Resul
     }
     problems.sort_by_key(|problem| !problem.degrades);
     tasks.sort_by(|one, other| (&one.name, &one.node).cmp(&(&other.name, &other.node)));
-    Ok(Health { problems, tasks })
+    Ok(Health { problems, tasks, blobs: None })
+}
+
+/// `None` while this node is stopping, because it no longer counts them.
+async fn own_blobs(node: &Node) -> Option<Blobs> {
+    if node.readiness.is_stopping() {
+        return None;
+    }
+    let confirmed = node.upkeep.confirmed_counts().await;
+    Some(Blobs::new(confirmed.unwrap_or_else(|| node.blobs.counts()), confirmed.is_some()))
 }
 
 async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, StorageError> {
@@ -82,8 +119,8 @@ async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, S
     blocking(move || Ok([of_members, of_node::of_node(&node), of_state::of_state(&node)?].concat())).await?
 }
 
-async fn ask(node: &Node, member: &Member) -> Health {
-    match node.peers.health(member, PATIENCE).await {
+async fn ask(node: &Node, member: &Member, counts: bool) -> Health {
+    match node.peers.health(member, counts, PATIENCE).await {
         Ok(health) => health,
         // Releases before 0.13.
         Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Health::default(),
@@ -92,7 +129,7 @@ async fn ask(node: &Node, member: &Member) -> Health {
             let message = format!("{name} did not report in time, so its problems are unknown");
             let problem =
                 Problem { degrades: member.voter, ..Problem::new(ProblemKind::NodeAway, name, message, remedy) };
-            Health { problems: vec![problem], tasks: Vec::new() }
+            Health { problems: vec![problem], ..Health::default() }
         }
     }
 }

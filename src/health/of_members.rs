@@ -25,7 +25,7 @@ pub(crate) fn of_members(nodes: &[NodeStatus]) -> Vec<Problem> {
         // that it lacks are copies that the cluster relies on.
         let (name, votes) = (&node.name, node.role != Role::Learner);
         found.extend(absence(node, nodes).map(|problem| Problem { degrades: votes, ..problem }));
-        found.extend(node.blobs.and_then(|blobs| copies(name, blobs)).map(Problem::degrading));
+        found.extend(node.blobs.and_then(|blobs| copies(name, blobs)));
         if let Some(lag) = node.lag.filter(|lag| votes && *lag > MAX_LAG_ENTRIES) {
             let remedy = format!("{WAIT}. If it does not catch up, check its disk and its network");
             found.push(
@@ -65,7 +65,8 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
         let remedy = "Run `flotilla node rebuild` on its machine, and restart it".to_owned();
         (ProblemKind::DiskLost, "lost data, because its disk is an older copy", remedy)
     } else if !node.reachable {
-        let mut remedy = "Start it, or check the network. Keep its data: it may have the only copy of images".to_owned();
+        let mut remedy =
+            "Start it, or check the network. Keep its data: it may have the only copy of images".to_owned();
         if voters_to_spare(nodes).is_some() {
             remedy += &format!(
                 ". If its disk is lost, start a new node with its name and run `flotilla node replace {name}`, or shrink \
@@ -79,10 +80,11 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
     Some(Problem::new(kind, name, format!("{name} {what}"), remedy))
 }
 
-fn copies(name: &str, Blobs { missing, nowhere, compared, .. }: Blobs) -> Option<Problem> {
+/// The problem of a node that lacks blobs, or may do so.
+pub(crate) fn copies(name: &str, Blobs { missing, nowhere, compared, .. }: Blobs) -> Option<Problem> {
     if missing == 0 {
         let message = format!("{name} is checking which blobs it should have");
-        return (!compared).then(|| Problem::new(ProblemKind::CopiesUnchecked, name, message, WAIT));
+        return (!compared).then(|| Problem::new(ProblemKind::CopiesUnchecked, name, message, WAIT).degrading());
     }
     let mut message = format!("{name} is missing {missing} {}", if missing == 1 { "blob" } else { "blobs" });
     let mut remedy = format!("It copies them by itself if its disk has room. {WAIT}");
@@ -90,5 +92,5 @@ fn copies(name: &str, Blobs { missing, nowhere, compared, .. }: Blobs) -> Option
         message += &format!(", and no reachable node has {nowhere} of them");
         remedy = "Bring back the unreachable nodes, or push the images again. Its log lists the blobs".to_owned();
     }
-    Some(Problem::new(ProblemKind::CopiesMissing, name, message, remedy))
+    Some(Problem::new(ProblemKind::CopiesMissing, name, message, remedy).degrading())
 }

@@ -16,10 +16,11 @@ const NEARLY_FULL: u64 = 4;
 
 /// The problems of this node. Blocks.
 pub(super) fn of_node(node: &Node) -> Vec<Problem> {
-    let mut found: Vec<_> = [disk(node), audit(node), damage(node), certificate_name(node), admission(node)]
-        .into_iter()
-        .flatten()
-        .collect();
+    let mut found: Vec<_> =
+        [stopping(node), disk(node), audit(node), damage(node), certificate_name(node), admission(node)]
+            .into_iter()
+            .flatten()
+            .collect();
     for (setting, certificate) in
         [("tls.cert", &node.certificates.clients), ("admission.tls_cert", &node.certificates.webhooks)]
     {
@@ -33,6 +34,18 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(upstreams(node));
     found.extend(tasks::failing(node));
     found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()
+}
+
+/// A node answers pings until it has finished its requests.
+fn stopping(node: &Node) -> Option<Problem> {
+    node.readiness.is_stopping().then(|| {
+        let (consensus, remedy) = (&node.consensus, "Start it again before you stop another node");
+        let votes = consensus.members().iter().any(|member| member.id == consensus.node_id() && member.voter);
+        Problem {
+            degrades: votes,
+            ..Problem::new(ProblemKind::NodeAway, &node.config.name, "the node is stopping", remedy)
+        }
+    })
 }
 
 fn disk(node: &Node) -> Option<Problem> {

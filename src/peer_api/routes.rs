@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::{blobs, raft};
 use crate::http::error::HttpError;
+use crate::http::request::query;
 use crate::node::Node;
 use crate::peer_client::COUNT_HEADER;
 use crate::upstream::serve as upstream;
@@ -86,6 +87,7 @@ async fn report(node: Data<Node>) -> impl Responder {
     api::report::own(&node).await.map(Json)
 }
 
-async fn own_health(node: Data<Node>) -> Result<impl Responder, HttpError> {
-    Ok(Json(health::own(node).await?))
+async fn own_health(node: Data<Node>, request: HttpRequest) -> Result<impl Responder, HttpError> {
+    let counts = query(&request, "counts").is_none_or(|counts| counts != "false");
+    Ok(Json(health::own(node, counts).await?))
 }

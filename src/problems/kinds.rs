@@ -24,7 +24,7 @@ macro_rules! kinds {
 kinds! {
     /// Fewer than a majority of the voters can reach each other, or they have no leader.
     NoQuorum = "no_quorum",
-    /// A node does not answer.
+    /// A node does not answer, or is stopping.
     NodeAway = "node_away",
     /// A node came back with an empty disk, or with an older copy of it.
     DiskLost = "disk_lost",
@@ -32,7 +32,7 @@ kinds! {
     NodeBehind = "node_behind",
     /// A node lacks blobs that it should have.
     CopiesMissing = "copies_missing",
-    /// A node is comparing its blobs after its start or a change of the members.
+    /// A node is catching up, or comparing its blobs after its start or a change of the members or the settings.
     CopiesUnchecked = "copies_unchecked",
     /// A node has less than `min_free` left, and refuses pushes.
     DiskFull = "disk_full",

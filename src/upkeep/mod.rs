@@ -3,6 +3,7 @@
 
 mod byte_rate;
 mod collect;
+mod confirmation;
 mod delete_repository;
 mod error;
 mod in_use;
@@ -19,8 +20,10 @@ use flotilla_raft::{Consensus, Tasks};
 use crate::blobs::Blobs;
 use crate::config::Config;
 use crate::documents::in_force::InForce;
+use crate::http::readiness::Readiness;
 use crate::kubernetes::Installation;
 use byte_rate::Rate;
+use confirmation::Questions;
 use scrub::Scrub;
 
 pub(crate) use error::CollectError;
@@ -39,6 +42,8 @@ pub(crate) struct Upkeep {
 struct Own {
     /// How fast missing blobs are fetched.
     repair_rate: Rate,
+    questions: Questions,
+    readiness: Readiness,
     scrub: Scrub,
     /// Held while all files are compared with the state, so that this happens only once at a time.
     walking: tokio::sync::Mutex<()>,
@@ -50,10 +55,17 @@ struct Own {
 
 impl Upkeep {
     /// Nothing runs until [`Upkeep::start`].
-    pub(crate) fn new(blobs: Blobs, documents: InForce, installation: Option<Installation>) -> Self {
+    pub(crate) fn new(
+        blobs: Blobs,
+        documents: InForce,
+        readiness: Readiness,
+        installation: Option<Installation>,
+    ) -> Self {
         let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
         let own = Own {
             repair_rate: Rate::new(config.repair_rate.as_u64()),
+            questions: Questions::default(),
+            readiness,
             scrub: Scrub::new(&config.data_dir, config.scrub_period),
             walking: tokio::sync::Mutex::default(),
             pulls: Pulls::default(),

@@ -9,11 +9,13 @@ use std::time::Duration;
 use flotilla_raft::{AppliedBlob, Task};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::StreamExt;
+use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Upkeep;
+use super::confirmation::Outstanding;
 use crate::blobs::{BlobError, Compared, Presence, ScannedBlobs, StagingWriter, placement};
 use crate::blocking::blocking;
 use crate::peer_client::STALL_TIMEOUT;
@@ -27,6 +29,9 @@ const ARRIVING_TIMES: u8 = 10;
 
 /// The most committed names that have not been looked for. If there are more, a scan finds the rest.
 const FRESH_MAX: usize = 10_000;
+
+/// The most missing blobs that pushes in progress can explain.
+const UNDER_WAY_MAX: usize = 100;
 
 /// How many blobs are fetched at a time. Repair must leave disk and network to clients.
 const FETCHES: usize = 3;
@@ -56,6 +61,10 @@ pub(super) struct Repair {
     next_scan: Instant,
     /// Events were missed since the scan began, so another one follows at once.
     missed: bool,
+    /// Whether this node had caught up with its cluster when the current or last scan began.
+    has_caught_up: bool,
+    /// Whether every blob of the applied state is either counted or in `fresh`.
+    is_complete: bool,
 }
 
 /// A comparison of all blobs, one page at a time, so that fetches and events do not have to wait for it.
@@ -92,40 +101,72 @@ impl Repair {
             scan: None,
             next_scan: Instant::now(),
             missed: false,
+            has_caught_up: false,
+            is_complete: false,
         }
     }
 
     /// Runs until told to stop.
     pub(super) async fn run(mut self, task: Task) {
         let mut applied = self.upkeep.consensus.applied_blobs();
+        let own = self.upkeep.own.clone();
         loop {
+            // In this order, so that the answers cover everything that was applied before the questions.
+            let questions = own.questions.take();
+            self.receive_waiting(&mut applied);
             let stepped = self.step().await;
             if stepped.is_err() {
                 (self.scan, self.next_scan) = (None, Instant::now() + FIRST_PAUSE);
+                self.is_complete = false;
             }
+            self.publish_counts();
             task.report(stepped);
+            for question in questions {
+                // The caller may have given up.
+                let _ = question.send(self.outstanding());
+            }
             let wake = self.wake_at();
             tokio::select! {
                 () = sleep_until(wake) => {}
+                () = own.questions.asked() => {}
                 Some(fetched) = self.fetches.join_next() => self.fetched(fetched.ok()),
-                event = applied.recv() => {
-                    let mut event = Some(event);
-                    while let Some(now) = event {
-                        match now {
-                            Ok(now) => self.applied(now),
-                            Err(RecvError::Lagged(_)) => {
-                                // Only a scan can find what was missed. Skip all waiting events as well: if they were
-                                // read one by one while the buffer is full, the next event would be missed again.
-                                applied = applied.resubscribe();
-                                self.missed = true;
-                            }
-                            Err(RecvError::Closed) => return,
-                        }
-                        event = (!applied.is_empty()).then(|| applied.try_recv().map_err(as_recv_error));
-                    }
-                }
+                event = applied.recv() => match event {
+                    Ok(event) => self.applied(event),
+                    Err(RecvError::Lagged(_)) => self.lagged(&mut applied),
+                    Err(RecvError::Closed) => return,
+                },
             }
         }
+    }
+
+    fn receive_waiting(&mut self, applied: &mut Receiver<AppliedBlob>) {
+        loop {
+            match applied.try_recv() {
+                Ok(event) => self.applied(event),
+                Err(TryRecvError::Lagged(_)) => self.lagged(applied),
+                Err(TryRecvError::Empty | TryRecvError::Closed) => return,
+            }
+        }
+    }
+
+    /// Only a scan can find what was missed. Skips all waiting events as well: if they were read one by one while the buffer
+    /// is full, the next event would be missed again.
+    fn lagged(&mut self, applied: &mut Receiver<AppliedBlob>) {
+        *applied = applied.resubscribe();
+        self.missed = true;
+    }
+
+    fn publish_counts(&self) {
+        let (consensus, counts) = (&self.upkeep.consensus, self.upkeep.blobs.counts());
+        if self.is_complete { consensus.set_blob_counts(counts) } else { consensus.set_incomplete_blob_counts(counts) }
+    }
+
+    fn outstanding(&self) -> Outstanding {
+        if !self.is_complete {
+            return Outstanding::Unknown;
+        }
+        let Some(missing) = self.upkeep.blobs.tally().all_missing(UNDER_WAY_MAX) else { return Outstanding::Many };
+        Outstanding::Few(self.fresh.iter().map(|fresh| (fresh.digest, fresh.size)).chain(missing).collect())
     }
 
     fn applied(&mut self, event: AppliedBlob) {
@@ -144,14 +185,18 @@ impl Repair {
         let consensus = &self.upkeep.consensus;
         let current = Compared { layout: consensus.layout_revision(), rules: consensus.rules().revision() };
         let is_due = self.scan.is_none() && (self.missed || self.next_scan <= Instant::now());
-        if current != self.compared || is_due {
-            self.compared = current;
+        let has_caught_up = self.upkeep.own.readiness.has_caught_up();
+        let has_changed = current != self.compared || has_caught_up != self.has_caught_up;
+        if has_changed || self.missed {
+            self.is_complete = false;
+        }
+        if has_changed || is_due {
+            (self.compared, self.has_caught_up) = (current, has_caught_up);
             self.begin_scan().await?;
         }
         self.scan_a_page().await?;
         self.look_for_fresh().await?;
         self.begin_fetches();
-        self.upkeep.consensus.set_blob_counts(self.upkeep.blobs.counts());
         Ok(())
     }
 
@@ -160,7 +205,8 @@ impl Repair {
         if self.scan.is_some() {
             return Instant::now();
         }
-        let soon = Instant::now() + Duration::from_secs(1);
+        // Other nodes wait for the scan that follows catching up.
+        let soon = Instant::now() + if self.has_caught_up { Duration::from_secs(1) } else { GRACE };
         let fresh = self.fresh.front().map_or(soon, |fresh| fresh.due);
         soon.min(fresh)
     }
@@ -241,6 +287,7 @@ impl Repair {
             return Ok(());
         }
         self.upkeep.blobs.tally().compared(&scan.seen, self.compared);
+        self.is_complete = self.has_caught_up;
         let (counts, duration_ms) = (self.upkeep.blobs.counts(), scan.started.elapsed().as_millis());
         tracing::debug!(?counts, duration_ms, "compared the blobs on this node with those that it should have");
         Ok(())
@@ -304,13 +351,6 @@ impl Repair {
                 tracing::debug!(%digest, ?result, "cannot fetch a missing blob yet");
             }
         }
-    }
-}
-
-fn as_recv_error(error: TryRecvError) -> RecvError {
-    match error {
-        TryRecvError::Lagged(missed) => RecvError::Lagged(missed),
-        TryRecvError::Empty | TryRecvError::Closed => RecvError::Closed,
     }
 }
 

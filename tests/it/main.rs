@@ -50,6 +50,7 @@ mod recovery;
 mod reference;
 mod referrers;
 mod releases;
+mod restarts;
 mod retention;
 mod running;
 mod scrub;

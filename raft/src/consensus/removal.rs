@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::consensus::Consensus;
 use crate::member::{Member, NodeId};
-use crate::network::{BlobCounts, Call, Pong, RemoveReply};
+use crate::network::{Call, Pong, RemoveReply};
 
 /// How long the leader may take to remove a member.
 const REMOVE_LIMIT: Duration = Duration::from_secs(10);
@@ -95,9 +95,9 @@ impl Consensus {
                     .ok()
             }
         };
-        let (layout, rules) = (self.layout_revision(), self.rules().revision());
-        let is_of_now = |counts: &BlobCounts| counts.layout_revision >= layout && counts.rules_revision >= rules;
-        let has_compared = pong.as_ref().is_some_and(|pong| is_of_now(&pong.blobs));
+        let rules = self.rules().revision();
+        let has_compared =
+            pong.as_ref().is_some_and(|pong| self.has_compared(pong) && pong.blobs.rules_revision >= rules);
         Seen { member, pong, has_compared }
     }
 
@@ -228,6 +228,7 @@ fn removal_refused(members: &[Seen<'_>], id: NodeId, how: Removal, copies_min: u
 mod tests {
     use super::*;
     use crate::member::{NodeRecord, Seat};
+    use crate::network::BlobCounts;
 
     fn refusal(missing: &[Option<u64>], id: NodeId, force: bool) -> Option<String> {
         refused(missing, id, if force { Removal::Force } else { Removal::Safe }, 2)

@@ -168,12 +168,12 @@ impl Worker {
         // Before these entries count as applied: a promise with their index must take them into account.
         self.promises.applied(progress.index, files);
         self.rules.send_if_modified(|former| !Arc::ptr_eq(&std::mem::replace(former, rules.clone()), &rules));
-        self.progress.send_replace(progress);
-        answers.into_iter().for_each(|(responder, answer)| responder.send(answer));
         for blob in named {
             // There is no receiver until the node has started. It then compares all blobs.
             let _ = self.blobs.send(blob);
         }
+        self.progress.send_replace(progress);
+        answers.into_iter().for_each(|(responder, answer)| responder.send(answer));
         Ok(applied)
     }
 
