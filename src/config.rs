@@ -102,6 +102,12 @@ pub(crate) struct Config {
     #[serde(serialize_with = "values::write_size")]
     pub(crate) min_free: ByteSize,
 
+    /// Maximum size of all blobs on this node. Beyond it, the node refuses pushes; pulls still work; default: the size of its
+    /// volume if the Helm chart of release 0.13 or later created the cluster, otherwise no limit
+    #[arg(long, value_name = "SIZE", value_parser = values::size)]
+    #[serde(serialize_with = "values::write_optional_size")]
+    pub(crate) storage_limit: Option<ByteSize>,
+
     /// Maximum size of a manifest; at most 16MiB, because manifests are kept in memory
     #[arg(long, value_name = "SIZE", default_value = "4MiB", value_parser = values::size)]
     #[serde(serialize_with = "values::write_size")]
@@ -136,13 +142,13 @@ pub(crate) struct Config {
     #[arg(long, value_name = "MODE", default_value = "required")]
     pub(crate) auth: Auth,
 
-    /// Kubeconfig file for the Kubernetes API server whose ServiceAccounts can log in; in a pod, the default is its own API
+    /// Kubeconfig file for the Kubernetes API server whose ServiceAccounts can log in, and whose running images are kept; in a pod, the default is its own API
     /// server
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
 
     /// Name of the StatefulSet in Kubernetes that this node belongs to, as the Helm chart sets it. The node then creates
-    /// the cluster secret if there is none, never forms a second cluster, and keeps images that run in Kubernetes
+    /// the cluster secret if there is none, never forms a second cluster, replaces lost nodes, and reads the size of its volume
     #[arg(long, value_name = "NAME")]
     pub(crate) kubernetes_release: Option<String>,
 
@@ -262,8 +268,8 @@ pub(crate) struct AdmissionConfig {
     #[arg(id = "admission.client_ca", long = "admission-client-ca", value_name = "FILE")]
     pub(crate) client_ca: Option<PathBuf>,
 
-    /// File or directory with initial policies, applied if the cluster has never had a policy. The webhooks deny
-    /// everything until they are in force
+    /// File or directory with initial policies, applied if the cluster has never had a policy. Until they are in force, the webhooks
+    /// admit no pod: they deny it, or answer 503 while the cluster forms, which leaves the decision to `failurePolicy`
     #[arg(id = "admission.policies", long = "admission-policies", value_name = "PATH")]
     pub(crate) policies: Option<PathBuf>,
 

@@ -271,6 +271,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     if let Err(problem) = kept.await.map_err(anyhow::Error::from).and_then(|kept| kept) {
         tracing::error!(reason = format!("{problem:#}"), "cannot store the cluster's id");
     }
+    node.upkeep.limit_storage(&node.tasks).await;
     node.upkeep.start(&node.tasks);
     node.uploads.start(&node.tasks);
     node.running.start(&node.tasks);

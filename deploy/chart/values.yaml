@@ -16,7 +16,8 @@ replicas: 3
 hosts: []
 
 storage:
-  # Volume of each node. docs/install/operate.md says how to enlarge it later
+  # Volume of each node. A new installation keeps its blobs within this size, even if the StorageClass does not enforce it.
+  # docs/install/operate.md says how to enlarge it later
   size: 20Gi
   # Default: the default StorageClass
   className: ""

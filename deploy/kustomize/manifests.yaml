@@ -157,6 +157,32 @@ rules:
       - data-flotilla-19
       - data-flotilla-20
     verbs: [delete]
+  # A node keeps its blobs within the size of its claim, which may have been expanded.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      - data-flotilla-0
+      - data-flotilla-1
+      - data-flotilla-2
+      - data-flotilla-3
+      - data-flotilla-4
+      - data-flotilla-5
+      - data-flotilla-6
+      - data-flotilla-7
+      - data-flotilla-8
+      - data-flotilla-9
+      - data-flotilla-10
+      - data-flotilla-11
+      - data-flotilla-12
+      - data-flotilla-13
+      - data-flotilla-14
+      - data-flotilla-15
+      - data-flotilla-16
+      - data-flotilla-17
+      - data-flotilla-18
+      - data-flotilla-19
+      - data-flotilla-20
+    verbs: [get]
 ---
 # Source: flotilla/templates/permissions.yaml
 apiVersion: rbac.authorization.k8s.io/v1

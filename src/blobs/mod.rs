@@ -25,6 +25,7 @@ mod writer;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_raft::command::INLINE_BODY_MAX;
 use flotilla_raft::{BlobCounts, Consensus, NodeId, Replicas};
 use flotilla_storage::{BlobStore, Digest, StorageError};
 use futures::Stream;
@@ -134,6 +135,20 @@ impl Blobs {
     pub(crate) async fn require_room(&self) -> Result<(), StorageError> {
         let disk = self.disk().clone();
         blocking(move || disk.require_room()).await?
+    }
+
+    /// Checks that this node's disk has room for data that is only passed on.
+    ///
+    /// # Errors
+    /// `Full`, or an error of the disk.
+    pub(crate) async fn require_free_space(&self) -> Result<(), StorageError> {
+        let disk = self.disk().clone();
+        blocking(move || disk.require_free_space()).await?
+    }
+
+    /// Whether this node may store a blob of this size in bytes. Small ones are part of the state, which has no limit.
+    pub(crate) fn is_within_limit(&self, size: u64) -> bool {
+        size <= INLINE_BODY_MAX || self.disk().require_within_limit(size).is_ok()
     }
 
     /// Reports that this node's copy of a blob may be damaged. It is verified soon.

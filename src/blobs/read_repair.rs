@@ -73,8 +73,9 @@ pub(crate) struct ReadRepair {
 }
 
 impl ReadRepair {
-    /// Begins a copy, unless the blob is already being fetched.
+    /// Begins a copy, unless the blob is already being fetched, or there is no room for it.
     pub(crate) async fn begin(blobs: &Blobs, digest: Digest, size: u64) -> Option<Self> {
+        blobs.disk().require_within_limit(size).ok()?;
         let claim = blobs.claims().claim_below(CLIENT_CLAIMS_MAX, digest)?;
         let disk = blobs.disk().clone();
         let staging = match blocking(move || disk.stage()).await.and_then(|staged| staged) {

@@ -133,6 +133,13 @@ pub(super) fn write_size<S: Serializer>(size: &ByteSize, serializer: S) -> Resul
     serializer.collect_str(&format_args!("{}{suffix}", bytes / unit))
 }
 
+pub(super) fn write_optional_size<S: Serializer>(size: &Option<ByteSize>, serializer: S) -> Result<S::Ok, S::Error> {
+    match size {
+        Some(size) => write_size(size, serializer),
+        None => serializer.serialize_none(),
+    }
+}
+
 pub(super) fn write_optional_duration<S: Serializer>(
     duration: &Option<Duration>,
     serializer: S,

@@ -4,6 +4,7 @@ pub(crate) mod members;
 pub(crate) mod of_members;
 mod of_node;
 mod of_state;
+mod of_storage;
 pub(crate) mod tasks;
 
 use std::time::{Duration, Instant};

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use bytesize::ByteSize;
-
+use super::of_storage::of_storage;
 use super::{EXPIRES_SOON, tasks};
 use crate::audit::AuditLog;
 use crate::http::certificate::PortCertificate;
@@ -11,16 +10,13 @@ use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
 use crate::timestamp::{expiry, now};
 
-/// A disk is nearly full below this multiple of `min_free`. The alert uses the same number.
-const NEARLY_FULL: u64 = 4;
-
 /// The problems of this node. Blocks.
 pub(super) fn of_node(node: &Node) -> Vec<Problem> {
-    let mut found: Vec<_> =
-        [stopping(node), disk(node), audit(node), damage(node), certificate_name(node), admission(node)]
-            .into_iter()
-            .flatten()
-            .collect();
+    let mut found: Vec<_> = [stopping(node), audit(node), damage(node), certificate_name(node), admission(node)]
+        .into_iter()
+        .flatten()
+        .collect();
+    found.extend(of_storage(node));
     for (setting, certificate) in
         [("tls.cert", &node.certificates.clients), ("admission.tls_cert", &node.certificates.webhooks)]
     {
@@ -46,20 +42,6 @@ fn stopping(node: &Node) -> Option<Problem> {
             ..Problem::new(ProblemKind::NodeAway, &node.config.name, "the node is stopping", remedy)
         }
     })
-}
-
-fn disk(node: &Node) -> Option<Problem> {
-    // If the disk does not say, the task that holds its reserve fails.
-    let (free, min_free) = (ByteSize(node.blobs.disk().free_bytes().ok()?), node.config.min_free);
-    let remedy = "Enlarge the disk, or delete images: `flotilla repository list --sort size` shows the largest";
-    if free < min_free {
-        let message =
-            format!("pushes are refused, because the disk is too full: {free} are free, and `min_free` is {min_free}");
-        return Some(Problem::new(ProblemKind::DiskFull, &node.config.name, message, remedy).degrading());
-    }
-    let message = format!("only {free} of disk space are free; below {min_free}, pushes will be refused");
-    (free.0 / NEARLY_FULL < min_free.0)
-        .then(|| Problem::new(ProblemKind::DiskNearlyFull, &node.config.name, message, remedy))
 }
 
 fn audit(node: &Node) -> Option<Problem> {

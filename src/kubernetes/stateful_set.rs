@@ -53,6 +53,28 @@ impl Installation {
         }))
     }
 
+    /// The size that is requested for the volume of a pod, in bytes; `None` without a StatefulSet.
+    ///
+    /// An expanded claim is larger than the template, which cannot change. A template is larger if the StatefulSet was
+    /// replaced, and the claim cannot be expanded. So the larger one counts.
+    ///
+    /// # Errors
+    /// The API server does not answer.
+    pub(crate) async fn volume_bytes(&self, pod: &str) -> anyhow::Result<Option<u64>> {
+        let set = if_allowed(self.stateful_sets().get_opt(&self.name).await);
+        let set = set.with_context(|| format!("cannot read the StatefulSet {}", self.name))?;
+        let Some(spec) = set.and_then(|set| set.spec) else { return Ok(None) };
+        let mut templates = spec.volume_claim_templates.into_iter().flatten();
+        let Some(template) = templates.find(|template| template.metadata.name.as_deref() == Some("data")) else {
+            return Ok(None);
+        };
+        let name = format!("data-{pod}");
+        let claim =
+            if_allowed(Api::<PersistentVolumeClaim>::default_namespaced(self.client.clone()).get_opt(&name).await);
+        let claim = claim.with_context(|| format!("cannot read the PersistentVolumeClaim {name}"))?;
+        Ok(requested_bytes(template).max(claim.and_then(requested_bytes)))
+    }
+
     /// Changes the number of pods.
     ///
     /// # Errors
@@ -100,5 +122,55 @@ impl Installation {
         }))?;
         let events = Api::<Event>::default_namespaced(self.client.clone());
         events.create(&PostParams::default(), &event).await.map(drop).context("cannot create an Event")
+    }
+}
+
+/// Treats an object that this account may not read as missing. Older charts do not let it read claims.
+fn if_allowed<T>(found: kube::Result<Option<T>>) -> kube::Result<Option<T>> {
+    match found {
+        Err(kube::Error::Api(refused)) if matches!(refused.code, 401 | 403) => Ok(None),
+        found => found,
+    }
+}
+
+fn requested_bytes(claim: PersistentVolumeClaim) -> Option<u64> {
+    quantity(&claim.spec?.resources?.requests?.get("storage")?.0)
+}
+
+/// Parses a quantity of Kubernetes, such as `1.5Ti`, `10G` or `1e9`. It writes `0.1Gi` in thousandths, with the suffix `m`.
+fn quantity(text: &str) -> Option<u64> {
+    let (number, suffix) = text.split_at(text.trim_end_matches(char::is_alphabetic).len());
+    let power = |suffixes: [&str; 6], base: f64| {
+        suffixes.into_iter().zip(1..).find(|(known, _)| *known == suffix).map(|(_, exponent)| base.powi(exponent))
+    };
+    let unit = match suffix {
+        "" => 1.0,
+        "m" => 0.001,
+        _ => power(["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"], 1024.0).or(power(["k", "M", "G", "T", "P", "E"], 1000.0))?,
+    };
+    Some((number.parse::<f64>().ok()? * unit).round() as u64).filter(|bytes| *bytes > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantities_have_binary_decimal_or_no_units() {
+        for (text, bytes) in [
+            ("10Gi", 10 << 30),
+            ("1.5Ti", 3 << 39),
+            ("10G", 10_000_000_000),
+            ("500k", 500_000),
+            ("2E", 2_000_000_000_000_000_000),
+            ("12e9", 12_000_000_000),
+            ("4096", 4096),
+            ("107374182400m", 107_374_182),
+        ] {
+            assert_eq!(quantity(text), Some(bytes), "{text}");
+        }
+        for text in ["", "Gi", "0", "-1Gi", "10GB"] {
+            assert_eq!(quantity(text), None, "{text}");
+        }
     }
 }

@@ -36,10 +36,16 @@ kinds! {
     CopiesUnchecked = "copies_unchecked",
     /// A node has less than `min_free` left, and refuses pushes.
     DiskFull = "disk_full",
+    /// The blobs of a node have reached `storage_limit` or the size of its volume, so it refuses pushes.
+    StorageFull = "storage_full",
     /// A node cannot write its audit log, and refuses pushes.
     AuditFailing = "audit_failing",
     /// A node has less than four times `min_free` left.
     DiskNearlyFull = "disk_nearly_full",
+    /// The blobs of a node use more than 90 % of `storage_limit` or of the size of its volume.
+    StorageNearlyFull = "storage_nearly_full",
+    /// A volume in Kubernetes shares a disk of which less than 15 % is free.
+    SharedDiskLow = "shared_disk_low",
     /// A node has found damaged blob files since its last scrub began.
     DamageFound = "damage_found",
     /// An upstream does not answer, or refuses this registry.

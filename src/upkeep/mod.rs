@@ -11,11 +11,13 @@ mod pulls;
 mod repair;
 mod retention;
 mod scrub;
+mod storage_limit;
 mod surplus;
 
 use std::sync::Arc;
 
 use flotilla_raft::{Consensus, Tasks};
+use parking_lot::Mutex;
 
 use crate::blobs::Blobs;
 use crate::config::Config;
@@ -29,6 +31,7 @@ use scrub::Scrub;
 pub(crate) use error::CollectError;
 pub(crate) use pulls::Pulls;
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
+pub(crate) use storage_limit::StorageSize;
 
 /// The upkeep of this node's blobs. Cheap to clone.
 #[derive(Clone)]
@@ -48,6 +51,7 @@ struct Own {
     /// Held while all files are compared with the state, so that this happens only once at a time.
     walking: tokio::sync::Mutex<()>,
     pulls: Pulls,
+    storage_size: Mutex<StorageSize>,
     documents: InForce,
     /// Knows which images run in Kubernetes, if this node is part of an installation there.
     installation: Option<Installation>,
@@ -69,6 +73,7 @@ impl Upkeep {
             scrub: Scrub::new(&config.data_dir, config.scrub_period),
             walking: tokio::sync::Mutex::default(),
             pulls: Pulls::default(),
+            storage_size: Mutex::default(),
             documents,
             installation,
         };

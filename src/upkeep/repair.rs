@@ -387,6 +387,7 @@ impl Upkeep {
         if !self.blobs.tally().is_missing(&digest) {
             return Ok(true);
         }
+        self.blobs.disk().require_within_limit(size)?;
         for peer in self.blobs.holders_to_ask(&digest) {
             let disk = self.blobs.disk().clone();
             let mut writer = StagingWriter::new(blocking(move || disk.stage()).await??);

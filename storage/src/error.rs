@@ -74,15 +74,13 @@ pub enum StorageError {
         /// The generation, which will never be used.
         generation: u64,
     },
-    /// There is too little free disk space: the rest is reserved for the log and the state.
-    #[error("{} has {free} bytes free, but {min_free} must stay free for the log", folder.display())]
+    /// There is no room for blobs: the rest of the disk is reserved for the log and the state, or they have reached their limit.
+    #[error("{} {reason}", folder.display())]
     Full {
         /// A directory on the disk.
         folder: PathBuf,
-        /// The free space in bytes.
-        free: u64,
-        /// The space that must stay free, in bytes.
-        min_free: u64,
+        /// Which of the two it is, with the sizes.
+        reason: String,
     },
     /// The caller should have split or refused this data.
     #[error("{what} has {bytes} bytes, but the limit is {limit}")]

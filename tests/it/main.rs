@@ -59,6 +59,7 @@ mod signatures;
 mod space;
 mod stand_in;
 mod standalone;
+mod storage_limit;
 mod surface;
 mod tags;
 mod tooling;

@@ -55,6 +55,15 @@ spec:
               {{ "{{ $value | humanize1024 }}" }}B are free. Below `FLOTILLA_MIN_FREE`, which is 512 MiB by default, the node refuses pushes. Enlarge
               the volume, or delete images: `{{ $run }} repository list --sort size` shows the largest repositories, and
               `{{ $run }} gc plan` what will be deleted next.
+        - alert: FlotillaStorageLow
+          expr: max by (name, pod) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"storage_nearly_full|shared_disk_low"}) > 0
+          for: 5m
+          labels: {severity: warning, namespace: {{ .Release.Namespace }}}
+          annotations:
+            summary: "{{ $pod }} is running out of room for images: {{ $problem }}."
+            description: >-
+              Its blobs nearly fill `storage.size`, or its volume shares a disk that is so full that Kubernetes may soon evict
+              pods. `{{ $run }} status` says which, and what to do.
         - alert: FlotillaCertificateExpires
           expr: >-
             min by (pod) ({__name__=~"flotilla_(tls|admission)_certificate_ends_timestamp_seconds", {{ trimPrefix "{" $of }})
@@ -80,7 +89,7 @@ spec:
               than there should be. `{{ $run }} cluster status` shows nodes that are unreachable: bring them back. If
               `flotilla_blobs_nowhere` is above 0, no running node has a copy: push these images again.
         - alert: FlotillaPushesRefused
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"disk_full|audit_failing"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"disk_full|storage_full|audit_failing"}) > 0
           for: 2m
           labels: {severity: critical, namespace: {{ .Release.Namespace }}}
           annotations:

@@ -54,6 +54,14 @@ rules:
       - data-{{ $name }}-{{ $ordinal }}
       {{- end }}
     verbs: [delete]
+  # A node keeps its blobs within the size of its claim, which may have been expanded.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      {{- range $ordinal := until 21 }}
+      - data-{{ $name }}-{{ $ordinal }}
+      {{- end }}
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

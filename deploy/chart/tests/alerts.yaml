@@ -26,15 +26,16 @@ tests:
       - {eval_time: 499m, expr: *firing, exp_samples: [{labels: '{alertname="FlotillaCertificateExpires"}', value: 1}]}
       - {eval_time: 599m, expr: *firing, exp_samples: [{labels: '{alertname="FlotillaBlobsMissing"}', value: 1}]}
       - {eval_time: 699m, expr: *firing, exp_samples: [{labels: '{alertname="FlotillaAdmissionFailing"}', value: 1}]}
-  # Five problems last for 20 minutes. An upgrade may wait for longer.
+  # Six problems last for 20 minutes. An upgrade may wait for longer.
   - interval: 1m
     input_series:
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="audit_failing"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="pods_unchecked"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="copies_unchecked"}', values: 0x9 1x20 0x9}
+      - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="shared_disk_low"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="task_failing"}', values: 0x9 1x20 0x9}
       - {series: 'flotilla_problems{namespace="flotilla", job="flotilla", name="upgrade_waiting"}', values: 0x9 1x20 0x9}
     promql_expr_test:
       - {eval_time: 9m, expr: &problems 'count by (alertstate) (ALERTS{name!=""})', exp_samples: []}
-      - {eval_time: 29m, expr: *problems, exp_samples: [{labels: '{alertstate="firing"}', value: 4}, {labels: '{alertstate="pending"}', value: 1}]}
+      - {eval_time: 29m, expr: *problems, exp_samples: [{labels: '{alertstate="firing"}', value: 5}, {labels: '{alertstate="pending"}', value: 1}]}
       - {eval_time: 39m, expr: *problems, exp_samples: []}

@@ -32,6 +32,9 @@ const LOOK_EACH: Duration = Duration::from_millis(50);
 /// How often a node checks whether it has to ask again to be added.
 pub(super) const REJOIN_EACH: Duration = Duration::from_secs(2);
 
+/// The UUID version of the ids of new clusters. Releases before 0.13 used version 4.
+const MARKED_VERSION: usize = 8;
+
 /// How the search for a cluster ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Search {
@@ -118,7 +121,17 @@ impl Consensus {
             let _ = self.upgrade().await;
             tokio::time::sleep(LOOK_EACH).await;
         }
-        self.propose(Uuid::new_v4(), Command::Found { cluster_id: Uuid::new_v4() }).await.map(drop)
+        // A recovered cluster is as old as its data.
+        let is_old = self.options().former_cluster.is_some_and(|former| former.get_version_num() != MARKED_VERSION);
+        let random = Uuid::new_v4();
+        let cluster_id = if is_old { random } else { Uuid::new_v8(random.into_bytes()) };
+        self.propose(Uuid::new_v4(), Command::Found { cluster_id }).await.map(drop)
+    }
+
+    /// Whether release 0.13 or a later one created this cluster, so that defaults apply which would surprise the operator of an
+    /// upgraded one. The id of the cluster says so, because every member has it, whichever release or level it began with.
+    pub fn was_created_since_0_13(&self) -> bool {
+        self.identity().cluster_id.is_some_and(|id| id.get_version_num() == MARKED_VERSION)
     }
 
     /// The ids and addresses of the other members. A node that has not applied its own membership yet takes them from its

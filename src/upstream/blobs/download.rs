@@ -41,7 +41,7 @@ impl BlobDownload {
     async fn fetch(&self) -> Result<(), RemoteError> {
         let Self { fetcher, cached, digest, progress, .. } = self;
         // First, because no other node can help if this one has no space.
-        fetcher.0.blobs.require_room().await?;
+        fetcher.0.blobs.require_free_space().await?;
         if fetcher.has(cached, digest).await? {
             return Ok(());
         }
@@ -138,6 +138,7 @@ impl BlobDownload {
                 return Err(wrong("is empty").into());
             }
             let is_kept = match is_kept {
+                _ if !fetcher.0.blobs.is_within_limit(size) => false,
                 Some(is_kept) => is_kept,
                 None => self.can_keep(size).await?,
             };
@@ -174,7 +175,7 @@ impl BlobDownload {
         let Self { fetcher, progress, .. } = self;
         let disk = fetcher.0.blobs.disk().clone();
         let begun = blocking(move || {
-            let mut staging = disk.stage()?;
+            let mut staging = disk.stage_in_transit()?;
             let file = staging.share()?;
             Ok::<_, StorageError>((staging, file))
         });

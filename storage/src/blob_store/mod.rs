@@ -24,6 +24,7 @@ use crate::durable_file;
 use crate::error::StorageError;
 use layout::Layout;
 use room::Room;
+use staging::Purpose;
 pub use staging::{SealError, Staging};
 pub use sums::{BlobFile, SUMMED_BYTES, Summing, Sums};
 
@@ -76,12 +77,64 @@ impl BlobStore {
         Ok(BlobStore { inner: Arc::new(BlobStoreInner { layout, room, unsynced, unreadable, naming }) })
     }
 
-    /// Checks the free disk space for new data.
+    /// Checks the free disk space and the limit for new data.
     ///
     /// # Errors
     /// `Full`, or `Io`.
     pub fn require_room(&self) -> Result<(), StorageError> {
-        self.inner.room.require()
+        self.require_free_space()?;
+        self.require_within_limit(1)
+    }
+
+    /// Checks only the free disk space.
+    ///
+    /// # Errors
+    /// `Full`, or `Io`.
+    pub fn require_free_space(&self) -> Result<(), StorageError> {
+        self.inner.room.require_free()
+    }
+
+    /// Checks that a blob of this size in bytes would be within the limit. Does not block.
+    ///
+    /// # Errors
+    /// `Full`.
+    pub fn require_within_limit(&self, size: u64) -> Result<(), StorageError> {
+        self.inner.room.require_within_limit(size)
+    }
+
+    /// Limits the size of all blobs, finished or not, in bytes. Call [`BlobStore::measure`] first. Does not block.
+    pub fn set_limit(&self, limit: Option<u64>) {
+        self.inner.room.set_limit(limit);
+    }
+
+    /// Whether the limit is reached, or has lately kept a blob out.
+    pub fn is_at_limit(&self) -> bool {
+        self.inner.room.is_at_limit()
+    }
+
+    /// Adds up the sizes of all blobs. From then on, the store keeps the sum up to date.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn measure(&self) -> Result<(), StorageError> {
+        self.inner.room.measure(|| {
+            let mut sum = 0;
+            self.for_each(&mut |_, size_bytes| sum += size_bytes)?;
+            Ok(sum)
+        })
+    }
+
+    /// The size of all blobs, finished or not, in bytes. Only valid after [`BlobStore::measure`].
+    pub fn used_bytes(&self) -> u64 {
+        self.inner.room.used()
+    }
+
+    /// The size of the file system in bytes.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn capacity_bytes(&self) -> Result<u64, StorageError> {
+        self.inner.room.capacity()
     }
 
     /// The free disk space in bytes.
@@ -97,7 +150,7 @@ impl BlobStore {
     /// # Errors
     /// `Io`, or `Full`.
     pub fn stage(&self) -> Result<Staging, StorageError> {
-        Staging::create(self.clone(), false)
+        Staging::create(self.clone(), Purpose::New)
     }
 
     /// Starts a copy of a blob that another node hashes, for [`Staging::seal_copy`].
@@ -105,7 +158,15 @@ impl BlobStore {
     /// # Errors
     /// `Io`, or `Full`.
     pub fn stage_copy(&self) -> Result<Staging, StorageError> {
-        Staging::create(self.clone(), true)
+        Staging::create(self.clone(), Purpose::Copy)
+    }
+
+    /// Starts a blob that is passed on to clients, and perhaps not kept. The limit only applies when it is sealed.
+    ///
+    /// # Errors
+    /// `Io`, or `Full`.
+    pub fn stage_in_transit(&self) -> Result<Staging, StorageError> {
+        Staging::create(self.clone(), Purpose::Transit)
     }
 
     /// Opens a blob for reading; `None` if this node does not have it.
@@ -181,6 +242,7 @@ impl BlobStore {
         let target = self.inner.layout.staging().join(name);
         match fs::rename(&path, &target) {
             Ok(()) => {
+                self.inner.room.remove(length_of(&target));
                 Sums::remove(&self.inner.layout.sums(digest));
                 self.found_readable(digest);
                 Ok(Some(TakenOut { path: target }))
@@ -208,7 +270,10 @@ impl BlobStore {
         }
         let target = self.inner.layout.aside(digest);
         match fs::rename(&path, &target) {
-            Ok(()) => Ok(Some(target)),
+            Ok(()) => {
+                self.inner.room.remove(length_of(&target));
+                Ok(Some(target))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(StorageError::io(&path, error)),
         }
@@ -240,6 +305,7 @@ impl BlobStore {
         let _turn = self.inner.naming.lock();
         if self.size_on_disk(digest)?.is_none() {
             fs::rename(&aside, &path).map_err(|error| StorageError::io(&path, error))?;
+            self.inner.room.add(length_of(&path));
             durable_file::sync_folder(&self.inner.layout.folder(digest))?;
         }
         Ok(())
@@ -298,8 +364,8 @@ impl BlobStore {
     }
 
     /// Durably gives a synced file of `length` bytes the name of its blob. It replaces an existing file, which may be
-    /// damaged.
-    fn publish(&self, staged: &Path, digest: &Digest, length: u64) -> Result<(), StorageError> {
+    /// damaged. Returns the size of that file in bytes, or 0.
+    fn publish(&self, staged: &Path, digest: &Digest, length: u64) -> Result<u64, StorageError> {
         let target = self.path(digest);
         let is_there = {
             let mut unsynced = self.inner.unsynced.lock();
@@ -313,7 +379,9 @@ impl BlobStore {
         };
         let renamed = {
             let _turn = self.inner.naming.lock();
-            let renamed = fs::rename(staged, &target).map_err(|error| StorageError::io(&target, error));
+            let replaced = length_of(&target);
+            let renamed =
+                fs::rename(staged, &target).map(|()| replaced).map_err(|error| StorageError::io(&target, error));
             if renamed.is_ok() {
                 self.found_readable(digest);
             }
@@ -334,6 +402,11 @@ impl BlobStore {
         }
         renamed
     }
+}
+
+/// The size of a file in bytes; 0 if it is missing or unknown.
+fn length_of(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |metadata| metadata.len())
 }
 
 #[cfg(test)]

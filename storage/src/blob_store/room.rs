@@ -1,20 +1,44 @@
-//! Limits the disk space for blobs, because the log and the state need the last of it.
+//! Limits the disk space for blobs: the log and the state need the last of it, and other programs may share the disk.
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::error::StorageError;
 use crate::reserve;
 
-/// The disk space that blobs must leave free.
+/// How long a store counts as full after it refused a blob, unless room is made. The refused bytes are deleted at once, so its
+/// size alone does not show this.
+const FULL_FOR: Duration = Duration::from_secs(5 * 60);
+
+/// The disk space that blobs may use.
 #[derive(Debug)]
 pub(super) struct Room {
     folder: PathBuf,
     min_free: u64,
+    usage: Mutex<Usage>,
+}
+
+/// All sizes are in bytes.
+#[derive(Debug, Default)]
+struct Usage {
+    limit: Option<u64>,
+    /// The size of all blobs. Until they have been measured, only the change since the start.
+    sealed: i64,
+    staged: u64,
+    refused_at: Option<Instant>,
+}
+
+impl Usage {
+    fn used(&self) -> u64 {
+        self.staged.saturating_add(self.sealed.try_into().unwrap_or(0))
+    }
 }
 
 impl Room {
     pub(super) fn new(folder: PathBuf, min_free: u64) -> Self {
-        Self { folder, min_free }
+        Self { folder, min_free, usage: Mutex::default() }
     }
 
     /// The space that is available to this process, in bytes.
@@ -22,11 +46,92 @@ impl Room {
         reserve::free_bytes(&self.folder)
     }
 
-    pub(super) fn require(&self) -> Result<(), StorageError> {
-        let free = self.free()?;
-        match free < self.min_free {
-            true => Err(StorageError::Full { folder: self.folder.clone(), free, min_free: self.min_free }),
-            false => Ok(()),
+    /// The size of the file system, in bytes.
+    pub(super) fn capacity(&self) -> Result<u64, StorageError> {
+        let disk = rustix::fs::statvfs(&self.folder).map_err(|error| StorageError::io(&self.folder, error.into()))?;
+        Ok(disk.f_blocks.saturating_mul(disk.f_frsize))
+    }
+
+    pub(super) fn require_free(&self) -> Result<(), StorageError> {
+        let (free, min_free) = (self.free()?, self.min_free);
+        if free < min_free {
+            return Err(self.full(format!("has {free} bytes free, but {min_free} must stay free for the log")));
         }
+        Ok(())
+    }
+
+    /// Checks that so many more bytes are within the limit.
+    pub(super) fn require_within_limit(&self, bytes: u64) -> Result<(), StorageError> {
+        self.check(&mut self.usage.lock(), bytes)
+    }
+
+    /// Counts more staged bytes, if they are within the limit.
+    pub(super) fn stage(&self, bytes: u64) -> Result<(), StorageError> {
+        let mut usage = self.usage.lock();
+        self.check(&mut usage, bytes)?;
+        usage.staged += bytes;
+        Ok(())
+    }
+
+    /// Staged bytes were deleted.
+    pub(super) fn unstage(&self, bytes: u64) {
+        self.usage.lock().staged -= bytes;
+    }
+
+    /// Staged bytes became a blob, in place of a file of the size `replaced`.
+    pub(super) fn seal(&self, bytes: u64, replaced: u64) {
+        let mut usage = self.usage.lock();
+        usage.staged -= bytes;
+        usage.sealed = usage.sealed.saturating_add_unsigned(bytes).saturating_sub_unsigned(replaced);
+    }
+
+    /// A blob returned to the store.
+    pub(super) fn add(&self, bytes: u64) {
+        let mut usage = self.usage.lock();
+        usage.sealed = usage.sealed.saturating_add_unsigned(bytes);
+    }
+
+    /// A blob left the store.
+    pub(super) fn remove(&self, bytes: u64) {
+        let mut usage = self.usage.lock();
+        usage.sealed = usage.sealed.saturating_sub_unsigned(bytes);
+        usage.refused_at = None;
+    }
+
+    /// Corrects the size of all blobs with the result of `sum`. A blob that is added or removed meanwhile may count twice.
+    pub(super) fn measure(&self, sum: impl FnOnce() -> Result<u64, StorageError>) -> Result<(), StorageError> {
+        let before = self.usage.lock().sealed;
+        let found = sum()?;
+        let mut usage = self.usage.lock();
+        usage.sealed = (usage.sealed - before).saturating_add_unsigned(found);
+        Ok(())
+    }
+
+    pub(super) fn set_limit(&self, limit: Option<u64>) {
+        let mut usage = self.usage.lock();
+        if std::mem::replace(&mut usage.limit, limit) != limit {
+            usage.refused_at = None;
+        }
+    }
+
+    pub(super) fn used(&self) -> u64 {
+        self.usage.lock().used()
+    }
+
+    pub(super) fn is_at_limit(&self) -> bool {
+        let usage = self.usage.lock();
+        usage.limit.is_some_and(|limit| usage.used() >= limit)
+            || usage.refused_at.is_some_and(|at| at.elapsed() < FULL_FOR)
+    }
+
+    fn check(&self, usage: &mut Usage, bytes: u64) -> Result<(), StorageError> {
+        let used = usage.used();
+        let Some(limit) = usage.limit.filter(|limit| used.saturating_add(bytes) > *limit) else { return Ok(()) };
+        usage.refused_at = Some(Instant::now());
+        Err(self.full(format!("has {used} bytes of blobs, and {bytes} more would exceed the limit of {limit}")))
+    }
+
+    fn full(&self, reason: String) -> StorageError {
+        StorageError::Full { folder: self.folder.clone(), reason }
     }
 }

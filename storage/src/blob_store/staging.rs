@@ -35,6 +35,17 @@ pub enum SealError {
     Storage(#[from] StorageError),
 }
 
+/// What a file is staged for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// See [`BlobStore::stage`].
+    New,
+    /// See [`BlobStore::stage_copy`].
+    Copy,
+    /// See [`BlobStore::stage_in_transit`].
+    Transit,
+}
+
 /// The digest and checksums of the bytes so far.
 #[derive(Debug)]
 struct Running {
@@ -44,8 +55,8 @@ struct Running {
 }
 
 impl Running {
-    fn new(is_copy: bool) -> Self {
-        Self { sha256: (!is_copy).then(|| Hasher::new(Algorithm::Sha256)), sums: Summing::default() }
+    fn new(purpose: Purpose) -> Self {
+        Self { sha256: (purpose != Purpose::Copy).then(|| Hasher::new(Algorithm::Sha256)), sums: Summing::default() }
     }
 }
 
@@ -56,7 +67,9 @@ pub struct Staging {
     file: File,
     path: PathBuf,
     length: u64,
-    is_copy: bool,
+    /// How many bytes count against the store's limit.
+    counted: u64,
+    purpose: Purpose,
     /// `None` after a truncation, when the file must be read again to compute them.
     running: Option<Running>,
     writeback_from: u64,
@@ -71,8 +84,8 @@ pub struct Staging {
 }
 
 impl Staging {
-    pub(super) fn create(store: BlobStore, is_copy: bool) -> Result<Self, StorageError> {
-        store.require_room()?;
+    pub(super) fn create(store: BlobStore, purpose: Purpose) -> Result<Self, StorageError> {
+        if purpose == Purpose::Transit { store.require_free_space() } else { store.require_room() }?;
         loop {
             let path = store.inner.layout.staging().join(format!("{:016x}", RandomState::new().hash_one(())));
             match OpenOptions::new().read(true).write(true).create_new(true).open(&path) {
@@ -82,8 +95,9 @@ impl Staging {
                         file,
                         path,
                         length: 0,
-                        is_copy,
-                        running: Some(Running::new(is_copy)),
+                        counted: 0,
+                        purpose,
+                        running: Some(Running::new(purpose)),
                         writeback_from: 0,
                         dirty: true,
                         direct: None,
@@ -106,7 +120,10 @@ impl Staging {
         if self.failed {
             return Err(StorageError::Closed);
         }
-        self.store.require_room()?;
+        self.store.require_free_space()?;
+        if self.purpose != Purpose::Transit {
+            self.count_at_least(self.length + bytes.len() as u64)?;
+        }
         self.dirty = true;
         if self.direct.is_none() && self.length >= DIRECT_FROM && !self.never_direct {
             self.go_direct()?;
@@ -127,6 +144,21 @@ impl Staging {
             self.start_writeback();
         }
         Ok(())
+    }
+
+    fn count_at_least(&mut self, length: u64) -> Result<(), StorageError> {
+        if length > self.counted {
+            self.store.inner.room.stage(length - self.counted)?;
+            self.counted = length;
+        }
+        Ok(())
+    }
+
+    fn count_at_most(&mut self, length: u64) {
+        if length < self.counted {
+            self.store.inner.room.unstage(self.counted - length);
+            self.counted = length;
+        }
     }
 
     fn go_direct(&mut self) -> Result<(), StorageError> {
@@ -228,7 +260,8 @@ impl Staging {
         }
         self.length = length;
         self.writeback_from = self.writeback_from.min(length);
-        self.running = (length == 0).then(|| Running::new(self.is_copy));
+        self.running = (length == 0).then(|| Running::new(self.purpose));
+        self.count_at_most(length);
         self.dirty = true;
         Ok(())
     }
@@ -275,6 +308,9 @@ impl Staging {
     }
 
     fn publish(mut self, digest: &Digest, sums: &Sums) -> Result<u64, SealError> {
+        self.count_at_least(self.length)?;
+        // A failed write has been counted.
+        self.count_at_most(self.length);
         if let Some(mut direct) = self.direct.take() {
             direct.flush().map_err(|error| StorageError::io(&self.path, error))?;
         }
@@ -285,7 +321,8 @@ impl Staging {
             self.dirty = true;
         }
         self.sync()?;
-        self.store.publish(&self.path, digest, self.length)?;
+        let replaced = self.store.publish(&self.path, digest, self.length)?;
+        self.store.inner.room.seal(std::mem::take(&mut self.counted), replaced);
         if self.length > SUMMED_BYTES as u64 {
             self.store.keep_sums(digest, sums);
         }
@@ -320,6 +357,7 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
+        self.count_at_most(0);
         // After a successful seal, the file has been moved.
         match fs::remove_file(&self.path) {
             Ok(()) => {}

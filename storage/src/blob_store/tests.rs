@@ -289,3 +289,35 @@ fn a_copy_is_compared_by_its_checksums_and_hashed_if_they_differ() {
     assert!(store.open_blob(&digest).unwrap().unwrap().is_checked());
     assert_eq!(copy(&|_| {}, &digest).unwrap(), content.len() as u64, "other checksums of the same content");
 }
+
+#[test]
+fn blobs_and_unfinished_ones_together_stay_within_the_limit() {
+    let (dir, store) = store();
+    let first = put(&store, Algorithm::Sha256, &[1; 4000]);
+    let store = BlobStore::open(dir.path(), 0).unwrap();
+    store.measure().unwrap();
+    store.set_limit(Some(10_000));
+    put(&store, Algorithm::Sha256, &[1; 4000]);
+    assert_eq!(store.used_bytes(), 4000, "the same blob counts once");
+
+    let (mut upload, mut copy) = (store.stage().unwrap(), store.stage_copy().unwrap());
+    upload.write(&[2; 5000]).unwrap();
+    assert!(!store.is_at_limit());
+    assert!(matches!(copy.write(&[3; 2000]), Err(StorageError::Full { .. })) && store.is_at_limit());
+    upload.truncate(4000).unwrap();
+    copy.write(&[3; 2000]).unwrap();
+    assert!(matches!(store.stage(), Err(StorageError::Full { .. })));
+
+    let mut passing = store.stage_in_transit().unwrap();
+    passing.write(&[4; 3000]).unwrap();
+    let sealed = passing.seal(&Digest::of(Algorithm::Sha256, &[4; 3000]));
+    assert!(matches!(sealed, Err(SealError::Storage(StorageError::Full { .. }))));
+
+    drop((upload, copy));
+    store.set_aside(&store.open_blob(&first).unwrap().unwrap()).unwrap();
+    assert_eq!((store.used_bytes(), store.is_at_limit()), (0, false));
+    store.take_back(&first).unwrap();
+    assert_eq!(store.used_bytes(), 4000);
+    store.take_out(&first).unwrap();
+    assert_eq!(store.used_bytes(), 0);
+}
