@@ -83,7 +83,8 @@ impl Node {
         let (readiness, tasks, requests) = (Readiness::default(), Tasks::default(), RequestMetrics::default());
         let documents = InForce::default();
         let uploads = Uploads::new(blobs.clone());
-        let upkeep = Upkeep::new(blobs.clone(), documents.clone(), readiness.clone(), installation.clone());
+        let upkeep =
+            Upkeep::new(blobs.clone(), documents.clone(), readiness.clone(), kubernetes.clone(), installation.clone());
         let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone(), documents.clone()));
         let fetcher = Fetcher::new(blobs.clone(), oci.clone(), upkeep.clone());
         let needs_login = config.auth != Auth::Off;

@@ -19,7 +19,7 @@ use crate::values::registry_host::registry_of;
 #[derive(Debug, clap::Args)]
 pub(super) struct RunningCommand {
     /// First store what is missing of cached images, one after the other. If an upstream limits pulls, its other images are left
-    /// for the next run, and the exit status is 1
+    /// for the next run. The exit status is 1 if an image could not be fetched or stored
     #[arg(long)]
     fetch: bool,
 
@@ -35,11 +35,21 @@ pub(super) struct RunningCommand {
 impl RunningCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
-            let is_fetched = !self.fetch || self.fetch(&self.list().await?.images).await?;
+            let (mut is_complete, fetched) =
+                if self.fetch { self.fetch(&self.list().await?.images).await? } else { (true, BTreeSet::new()) };
             let found = self.list().await?;
+            // A node passes on what it has no room for, without an error.
+            for RunningImage { image, missing, .. } in found.images.iter().filter(|one| fetched.contains(&one.image)) {
+                if let Some(missing) = missing {
+                    complain(format_args!(
+                        "{image} was not stored: {missing}. A quota or the storage limit may be too small"
+                    ));
+                    is_complete = false;
+                }
+            }
             found.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
             self.query.show(&found, text)?;
-            Ok(if is_fetched { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+            Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         })
     }
 
@@ -52,9 +62,10 @@ impl RunningCommand {
         Ok(api::accepted(answer.await?).await?.json().await?)
     }
 
-    /// Returns whether all of them could be fetched.
-    async fn fetch(&self, images: &[RunningImage]) -> anyhow::Result<bool> {
+    /// Returns whether all of them could be fetched, and the names of those that were.
+    async fn fetch(&self, images: &[RunningImage]) -> anyhow::Result<(bool, BTreeSet<String>)> {
         let (mut is_complete, mut limiting) = (true, BTreeSet::new());
+        let mut fetched = BTreeSet::new();
         for RunningImage { image, digests, .. } in images.iter().filter(|one| one.can_be_fetched()) {
             let registry = ImageReference::parse(image)?.registry;
             if limiting.contains(&registry) {
@@ -68,13 +79,15 @@ impl RunningCommand {
             if let Err(error) = api::accepted(answer).await {
                 complain(format_args!("cannot fetch {image}: {error:#}"));
                 is_complete = false;
+            } else {
+                fetched.insert(image.clone());
             }
             if status == StatusCode::TOO_MANY_REQUESTS {
                 complain(format_args!("{registry} limits pulls; skipping its other images. Run this again later"));
                 limiting.insert(registry);
             }
         }
-        Ok(is_complete)
+        Ok((is_complete, fetched))
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
         node.config.flaws.iter().map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
     );
     found.extend(upstreams(node));
+    found.extend(running_images(node));
     found.extend(tasks::failing(node));
     found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()
 }
@@ -61,6 +62,13 @@ fn admission(node: &Node) -> Option<Problem> {
         message,
         "Let the node catch up, or restore the quorum",
     ))
+}
+
+fn running_images(node: &Node) -> Option<Problem> {
+    let reason = node.upkeep.why_running_images_are_unprotected()?;
+    let message = format!("retention and eviction may delete images that run in Kubernetes, because {reason}");
+    let remedy = "Give the node an account that may list pods and workloads in all namespaces (docs/running.md)";
+    Some(Problem::new(ProblemKind::RunningImagesUnprotected, &node.config.name, message, remedy))
 }
 
 fn upstreams(node: &Node) -> impl Iterator<Item = Problem> {

@@ -36,15 +36,23 @@ pub(super) async fn each_object(
 ) -> anyhow::Result<()> {
     let mut next = String::new();
     loop {
-        let request = http::Request::get(format!("{path}?limit={PAGE}&continue={next}")).body(Vec::new())?;
-        let page = tokio::time::timeout(ANSWER_LIMIT, client.request::<Value>(request)).await;
-        let page = page.with_context(|| format!("{path}: no answer"))?.with_context(|| path.to_owned())?;
+        let page = page(client, path, PAGE, &next).await?;
         items(&page["items"]).try_for_each(&mut each)?;
         next = page["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
         if next.is_empty() {
             return Ok(());
         }
     }
+}
+
+/// Up to `limit` objects of a list, from the place `next` that the previous page has named.
+///
+/// # Errors
+/// The API server does not answer, or refuses.
+pub(super) async fn page(client: &Client, path: &str, limit: usize, next: &str) -> anyhow::Result<Value> {
+    let request = http::Request::get(format!("{path}?limit={limit}&continue={next}")).body(Vec::new())?;
+    let page = tokio::time::timeout(ANSWER_LIMIT, client.request::<Value>(request)).await;
+    page.with_context(|| format!("{path}: no answer"))?.with_context(|| path.to_owned())
 }
 
 /// The entries of a list; none if it is missing.

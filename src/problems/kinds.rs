@@ -68,6 +68,8 @@ kinds! {
     SettingIneffective = "setting_ineffective",
     /// A node cannot decide on pods, so `failurePolicy` does.
     PodsUnchecked = "pods_unchecked",
+    /// A node may not list pods or workloads, so retention and eviction may delete images that run.
+    RunningImagesUnprotected = "running_images_unprotected",
     /// The clocks of two nodes differ by 5 s or more.
     ClockDiffers = "clock_differs",
     /// The nodes do not all have the same secret file.

@@ -1,7 +1,9 @@
-//! Images that run in Kubernetes, or that its pod templates name. Retention rules never delete them.
+//! Images that run in Kubernetes, or that its pod templates name. Neither retention rules nor eviction delete them.
 
 use std::collections::HashSet;
+use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use flotilla_raft::{Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
@@ -9,6 +11,19 @@ use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
+
+/// How often to check whether something deletes images, so that the permissions in Kubernetes matter.
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How often to ask for these permissions.
+const ASK_EVERY: Duration = Duration::from_secs(60);
+
+/// What this node may not list in Kubernetes, and when it last asked.
+#[derive(Default)]
+pub(super) struct ListPermissions {
+    forbidden: Vec<&'static str>,
+    asked: Option<Instant>,
+}
 
 /// The images of this registry that are in use.
 #[derive(Debug, Default)]
@@ -71,11 +86,46 @@ impl Upkeep {
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
         let signers = blocking(move || documents.signers(&registry)).await??;
         let signatures = signers.iter().filter_map(|signer| signer.repository.clone()).collect();
-        let Some(installation) = &self.own.installation else { return Ok(InUse { signatures, ..InUse::default() }) };
-        let references = installation.images().await.map_err(CollectError::Kubernetes)?;
+        let Some(kubernetes) = &self.own.kubernetes else { return Ok(InUse { signatures, ..InUse::default() }) };
+        let images = kubernetes.images().await.map_err(CollectError::Kubernetes)?;
+        // The chart grants these permissions. Elsewhere, an account may only be meant for logins, and disks would fill up if
+        // nothing were deleted.
+        if self.own.installation.is_none() {
+            self.own.permissions.lock().forbidden = images.forbidden;
+        } else if !images.forbidden.is_empty() {
+            return Err(CollectError::Kubernetes(anyhow!("this node may not list {}", images.forbidden.join(", "))));
+        }
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
         let rules = blocking(move || documents.settings(&registry).map(|settings| ImageRules::of(&settings))).await??;
-        Ok(InUse { signatures, ..InUse::of(references, &rules) })
+        Ok(InUse { signatures, ..InUse::of(images.references, &rules) })
+    }
+
+    /// Why this node may delete images that run in Kubernetes; `None` if it does not.
+    pub(crate) fn why_running_images_are_unprotected(&self) -> Option<String> {
+        if !self.deletes_images() {
+            return None;
+        }
+        if self.own.kubernetes.is_none() {
+            return self.config.kubeconfig.as_ref().map(|_| "it could not use its `kubeconfig`".to_owned());
+        }
+        let forbidden = self.own.permissions.lock().forbidden.join(", ");
+        (!forbidden.is_empty()).then(|| format!("it may not list {forbidden}"))
+    }
+
+    /// Finds missing permissions before the first image is deleted, and on every node, because any may become the leader.
+    pub(super) async fn check_permissions(self) -> anyhow::Result<()> {
+        let is_due = self.own.permissions.lock().asked.is_none_or(|at| at.elapsed() > ASK_EVERY);
+        if let Some(kubernetes) = self.own.kubernetes.as_ref().filter(|_| is_due && self.deletes_images()) {
+            let forbidden = kubernetes.forbidden_lists().await?;
+            *self.own.permissions.lock() = ListPermissions { forbidden, asked: Some(Instant::now()) };
+        }
+        Ok(())
+    }
+
+    /// Whether there are retention rules, or quotas that a cache may reach.
+    fn deletes_images(&self) -> bool {
+        let rules = self.consensus.rules();
+        rules.collects_untagged() || !rules.all_quotas().is_empty()
     }
 }
 

@@ -23,9 +23,10 @@ use crate::blobs::Blobs;
 use crate::config::Config;
 use crate::documents::in_force::InForce;
 use crate::http::readiness::Readiness;
-use crate::kubernetes::Installation;
+use crate::kubernetes::{Installation, Kubernetes};
 use byte_rate::Rate;
 use confirmation::Questions;
+use in_use::ListPermissions;
 use scrub::Scrub;
 
 pub(crate) use error::CollectError;
@@ -53,7 +54,10 @@ struct Own {
     pulls: Pulls,
     storage_size: Mutex<StorageSize>,
     documents: InForce,
-    /// Knows which images run in Kubernetes, if this node is part of an installation there.
+    /// Knows which images run.
+    kubernetes: Option<Kubernetes>,
+    permissions: Mutex<ListPermissions>,
+    /// The Helm release that this node belongs to, if any.
     installation: Option<Installation>,
 }
 
@@ -63,6 +67,7 @@ impl Upkeep {
         blobs: Blobs,
         documents: InForce,
         readiness: Readiness,
+        kubernetes: Option<Kubernetes>,
         installation: Option<Installation>,
     ) -> Self {
         let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
@@ -75,6 +80,8 @@ impl Upkeep {
             pulls: Pulls::default(),
             storage_size: Mutex::default(),
             documents,
+            kubernetes,
+            permissions: Mutex::default(),
             installation,
         };
         Self { config, consensus, blobs, own: Arc::new(own) }
@@ -96,6 +103,9 @@ impl Upkeep {
         tasks.every("surplus copies", surplus::LOOK_EVERY, self, Self::remove_surplus);
         tasks.spawn("scrub", |task| self.clone().scrub_by_itself(task));
         tasks.spawn("suspected files", |task| self.clone().verify_suspected(task));
+        if self.own.kubernetes.is_some() && self.own.installation.is_none() {
+            tasks.every("permissions in Kubernetes", in_use::LOOK_EVERY, self, Self::check_permissions);
+        }
     }
 
     /// Saves what the stopped tasks only had in memory.

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use actix_web::HttpResponse;
 use anyhow::{Context as _, Result, ensure};
-use chaos_tests::client::Client;
+use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::image::Image;
 use chaos_tests::kubernetes::Kubernetes;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{RUNTIME, SOON, command, push_index, push_small, succeeds};
+use crate::fixture::{RUNTIME, SOON, command, push_index, push_small, succeeds, tags_of};
+use crate::problems::Views;
 use crate::stand_in::{Proxy, on_registries_with, status};
 use crate::upstreams::settings;
 
@@ -74,6 +76,52 @@ fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is
         ] {
             ensure!(said.contains(line), "{line}: {said}");
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Result<()> {
+    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubectl = async |arguments: &str| {
+        let said = kubernetes.kubectl(&arguments.split(' ').collect::<Vec<_>>()).await?;
+        ensure!(said.done, "{arguments}: {}", said.err);
+        Ok(())
+    };
+    let folder = tempfile::tempdir()?;
+    let kubeconfig = folder.path().join("kubeconfig").display().to_string();
+    let admin = std::fs::read_to_string(kubernetes.kubeconfig())?;
+    std::fs::write(&kubeconfig, admin.replace("token:", "as: registry, token:"))?;
+    let options = Options { nodes: 1, ..Options::with_args(["--kubeconfig", &kubeconfig]) };
+    on_registries_with(options, async |origin, proxy, cluster| {
+        let (client, views) = (cluster.client(), Views::of(cluster));
+        client.apply(&settings(&proxy.url, "registry_names: [reg.example]\n")).await?;
+        let retention = "{kind: retention, rules: [{repositories: app, keep_newest: 1}], quotas: [{repositories: 'hub/**', limit: 1MB}]}";
+        client.apply(retention).await?;
+        views.show(cluster, "running_images_unprotected", "may not list deployments").await?;
+        for tag in ["old", "runs"] {
+            push_small(cluster, "app", tag).await?;
+        }
+        succeeds(cluster, &["retention", "run"]).await?;
+        ensure!(tags_of(&client, "app").await? == ["runs"]);
+
+        kubectl("create clusterrolebinding registry --clusterrole=cluster-admin --user=registry").await?;
+        kubectl("run pushed --image=reg.example/app:runs").await?;
+        for name in ["first", "second"] {
+            origin.client().push(name, "v1", &Image::random(&mut rand::rng(), &[600_000]), Way::Put).await?;
+            kubectl(&format!("run {name} --image=hub.example/{name}:v1")).await?;
+        }
+        push_small(cluster, "app", "new").await?;
+        succeeds(cluster, &["retention", "run"]).await?;
+        ensure!(tags_of(&client, "app").await? == ["new", "runs"]);
+        views.lose(cluster, "running_images_unprotected").await?;
+
+        let (done, said) = command(cluster, &["running", "--fetch", "--mirrored", "hub.example"]).await?;
+        ensure!(
+            !done && said.contains("hub.example/second:v1 was not stored") && said.contains("2 of 3 images"),
+            "{said}"
+        );
         Ok(())
     })
 }
