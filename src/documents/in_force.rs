@@ -158,6 +158,11 @@ impl InForce {
         Ok(reviews.into_iter().filter_map(|(name, review)| Some((name, flaw(review)?))).collect())
     }
 
+    /// The names of all documents, without the deleted ones.
+    pub(crate) fn names(&self, registry: &Registry) -> Result<Vec<DocumentName>, StorageError> {
+        Ok(self.reviews(registry)?.into_keys().collect())
+    }
+
     /// What all documents define once these have been applied.
     pub(crate) fn defined_with(&self, registry: &Registry, new: &[Document]) -> Result<Defined, StorageError> {
         let mut kept = self.reviews(registry)?;

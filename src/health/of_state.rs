@@ -1,6 +1,7 @@
 //! Problems in the replicated state, which all nodes see alike.
 
 use bytesize::ByteSize;
+use flotilla_raft::{BLOCK_ROOM_LEVEL, BLOCKS_MAX, DOCUMENTS_MAX};
 use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
@@ -23,12 +24,34 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
         let remedy = format!("Correct what `flotilla get {name}` prints, and apply it again");
         found.push(Problem::new(ProblemKind::DocumentIneffective, &name, format!("{name}: {flaw}"), remedy));
     }
+    let names = node.documents.names(node.consensus.registry())?;
+    let blocks = names.iter().filter(|name| name.kind() == "block").count();
+    found.extend(document_limits(names.len() - blocks, blocks, node.consensus.level()));
     found.extend(node.consensus.upgrade_waits_for().map(|reason| {
         let remedy =
             "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
         Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy)
     }));
     Ok(found)
+}
+
+/// The limits of which more than 90 % are used. `others` is the number of documents that are not blocks.
+fn document_limits(others: usize, blocks: usize, level: u32) -> Vec<Problem> {
+    let check = |subject: &str, count: usize, limit: usize, remedy: &str| {
+        let message = format!("there are {count} {subject}; beyond {limit}, new ones are refused");
+        (count > limit - limit / 10).then(|| Problem::new(ProblemKind::DocumentsNearlyFull, subject, message, remedy))
+    };
+    let delete = "Delete users, robots or policies that are no longer needed: `flotilla get` lists them";
+    if level < BLOCK_ROOM_LEVEL {
+        let remedy =
+            format!("{delete}. Until the upgrade is complete, this limit can also keep you from blocking an image");
+        return Vec::from_iter(check("documents", others + blocks, DOCUMENTS_MAX, &remedy));
+    }
+    let unblock = "Lift blocks that are no longer needed with `flotilla unblock`";
+    [check("documents", others, DOCUMENTS_MAX, delete), check("blocks", blocks, BLOCKS_MAX, unblock)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
@@ -45,4 +68,19 @@ fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_count_apart_from_other_documents_once_they_have_room_of_their_own() {
+        let subjects = |others, blocks, level| -> Vec<String> {
+            document_limits(others, blocks, level).into_iter().map(|problem| problem.subject).collect()
+        };
+        assert_eq!(subjects(500, 401, BLOCK_ROOM_LEVEL - 1), ["documents"]);
+        assert!(subjects(900, 900, BLOCK_ROOM_LEVEL).is_empty());
+        assert_eq!(subjects(901, 901, BLOCK_ROOM_LEVEL), ["documents", "blocks"]);
+    }
 }

@@ -62,6 +62,8 @@ kinds! {
     CertificateName = "certificate_name",
     /// More than 90 % of a quota is used.
     QuotaNearlyFull = "quota_nearly_full",
+    /// More than 90 % of the documents, or of the blocks, that a cluster can have exist.
+    DocumentsNearlyFull = "documents_nearly_full",
     /// A stored document has a part without effect, or cannot be read.
     DocumentIneffective = "document_ineffective",
     /// A value in a node's configuration does not do what it seems to.

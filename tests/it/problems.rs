@@ -193,6 +193,18 @@ fn damage_missing_copies_a_quota_and_a_task_that_fails() -> Result<()> {
 }
 
 #[test]
+fn the_limit_of_documents_is_announced_before_it_is_reached() -> Result<()> {
+    on(one_node(), async |cluster, views| {
+        let policy = |number| format!("---\nkind: policy\nname: p{number}\nmode: warn\ndefault: deny\n");
+        views.client.apply(&(0..901).map(policy).collect::<String>()).await?;
+        views.show(cluster, "documents_nearly_full", "there are 901 documents").await?;
+        let (is_done, said) = views.run(&["delete", "policy/p0"]).await?;
+        ensure!(is_done, "{said}");
+        views.lose(cluster, "documents_nearly_full").await
+    })
+}
+
+#[test]
 fn expired_robots_logins_without_https_and_an_audit_log_that_fails() -> Result<()> {
     let options = Options { nodes: 1, auth: true, ..Options::with_args(["--trusted-proxies", "127.0.0.1/32"]) };
     on(options, async |cluster, mut views| {
