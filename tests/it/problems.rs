@@ -298,16 +298,17 @@ fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
 fn what_an_upgrade_leaves_to_do() -> Result<()> {
     let Some(former) = chaos_tests::tools::former()? else { return Ok(()) };
     on(Options { binary: Some(former), ..one_node() }, async |cluster, views| {
-        let settings = |tags: &str| {
-            format!("kind: settings\nimmutable_tags: [{{name: releases, repositories: '**', tags: '{tags}'}}]")
+        let policy = |max_age: &str| {
+            let rule = format!("{{images: ['**'], verb: {{require: {{digest: true, max_age: {max_age}}}}}}}");
+            format!("kind: policy\nname: fresh\nmode: warn\ndefault: approve\nrules: [{rule}]")
         };
-        views.client.apply(&settings("v*, latest")).await?;
+        views.client.apply(&policy("null")).await?;
         cluster.node(0).set_program(&binary()?);
         restart(cluster, &[("--audit-max-size", "10")])?;
-        views.show(cluster, "document_ineffective", "immutable_tags[0].tags").await?;
+        views.show(cluster, "document_ineffective", "rules[0].verb.require.max_age").await?;
         views.show(cluster, "setting_ineffective", "audit.max_size").await?;
         views.show(cluster, "upgrade_waiting", "Warning upgrade_waiting").await?;
-        views.client.apply(&settings("v*")).await?;
+        views.client.apply(&policy("30d")).await?;
         views.client.post("/api/v1/cluster/upgrade").await?.expect(&[204])?;
         views.lose(cluster, "document_ineffective").await?;
         views.lose(cluster, "upgrade_waiting").await?;
