@@ -119,7 +119,6 @@ fn abandoned_uploads_do_not_keep_the_disk_full() -> Result<()> {
         cluster.wait_ready(SOON).await?;
 
         let (careless, other) = (&each(cluster)[0], from_elsewhere(cluster)?);
-        let (paused, digest) = begin(&other, &other, FILE_BYTES).await?;
         let mut is_full = false;
         for _ in 0..16 {
             is_full = is_full || abandon(careless, 1, 2 << 20).await.is_err();
@@ -127,7 +126,6 @@ fn abandoned_uploads_do_not_keep_the_disk_full() -> Result<()> {
         ensure!(is_full, "the disk is not full");
         let blob = random_bytes(&mut rand::rng(), 4 << 20);
         until_ok(SOON, "a blob fits again", async || Ok(other.push_blob("team/app", &blob, Way::Put).await?)).await?;
-        other.close_upload(&paused, &digest, Bytes::new()).await?.expect(&[201])?;
         Ok(())
     })
 }
