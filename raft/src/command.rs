@@ -192,7 +192,18 @@ pub enum Command {
         /// The manifests that each block stops from now on; none if it is deleted.
         blocks: Vec<(DocumentName, Vec<Digest>)>,
     },
+    /// Like `PutManifest`, for a manifest of a backup whose repository held only a part of what it names. It is stored
+    /// whatever `missing_content` says. From level 6 on.
+    RestorePartialManifest {
+        /// The manifest.
+        put: Box<ManifestPut>,
+        /// Whether it came from another registry, as with `FetchManifest`.
+        is_fetched: bool,
+    },
 }
+
+/// The level from which on [`Command::RestorePartialManifest`] may be proposed.
+pub const PARTIAL_RESTORE_LEVEL: u32 = 6;
 
 /// When a manifest was last pulled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,6 +295,7 @@ impl Command {
             Self::EvictManifest { .. } => "evict-manifest",
             Self::ReleaseBlobs(_) => "release-blobs",
             Self::ChangeBlocks { .. } => "change-blocks",
+            Self::RestorePartialManifest { .. } => "restore-partial-manifest",
         }
     }
 
@@ -310,6 +322,7 @@ impl Command {
             Self::ChangeRetention { .. } | Self::DeleteRepository { .. } | Self::RecordPulls(_) => 2,
             Self::FetchManifest(_) | Self::EvictManifest { .. } => 4,
             Self::ReleaseBlobs(_) | Self::ChangeBlocks { .. } => 5,
+            Self::RestorePartialManifest { .. } => PARTIAL_RESTORE_LEVEL,
         }
     }
 
@@ -317,7 +330,7 @@ impl Command {
     pub(crate) fn bulk_bytes(&self) -> usize {
         match self {
             Self::LinkBlob { body, .. } => body.inline_bytes(),
-            Self::PutManifest(put) | Self::FetchManifest(put) => {
+            Self::PutManifest(put) | Self::FetchManifest(put) | Self::RestorePartialManifest { put, .. } => {
                 let digests = [&put.blobs, &put.manifests, &put.either, &put.mentions];
                 let digests: usize = digests.into_iter().map(Vec::len).sum();
                 // 16 bytes for the lengths of both texts.
@@ -356,7 +369,7 @@ impl Command {
             Self::LinkBlob { repository, digest, size, body } => {
                 Some(Content { repository, digest: *digest, size: *size, body })
             }
-            Self::PutManifest(put) | Self::FetchManifest(put) => {
+            Self::PutManifest(put) | Self::FetchManifest(put) | Self::RestorePartialManifest { put, .. } => {
                 Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
             }
             Self::Found { .. }

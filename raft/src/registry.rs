@@ -176,6 +176,15 @@ impl Registry {
         Ok(record.is_some_and(|blob| blob.links > 0))
     }
 
+    /// Whether any repository holds the manifest, or keeps it for history.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn manifest_exists(&self, digest: &Digest) -> Result<bool, StorageError> {
+        let record: Option<BlobRecord> = self.row(&keys::blob(digest))?;
+        Ok(record.is_some_and(|blob| blob.manifests > 0))
+    }
+
     /// Up to `limit` tags after `after` in byte order. `after` need not exist.
     ///
     /// # Errors

@@ -341,7 +341,7 @@ impl Rules {
     }
 
     /// What manifests of a repository may name although it is missing.
-    pub(crate) fn missing_content(&self, repository: &RepositoryName) -> MissingContent {
+    pub fn missing_content(&self, repository: &RepositoryName) -> MissingContent {
         let found = self.missing_content.iter().find(|(repositories, _)| repositories.is_match(repository.as_str()));
         found.map_or_else(MissingContent::default, |(_, mode)| *mode)
     }

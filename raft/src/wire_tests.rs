@@ -137,7 +137,8 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::MountBlob { repository: repository.clone(), from: Some(repository.clone()), digest: digest("a") },
         ),
         ("put-manifest", Command::PutManifest(Box::new(put.clone()))),
-        ("fetch-manifest", Command::FetchManifest(Box::new(put))),
+        ("fetch-manifest", Command::FetchManifest(Box::new(put.clone()))),
+        ("restore-partial-manifest", Command::RestorePartialManifest { put: Box::new(put), is_fetched: true }),
         (
             "delete-tag",
             Command::DeleteTag {

@@ -153,7 +153,23 @@ impl Registry {
         repository: &RepositoryName,
         manifest: &ManifestRecord,
     ) -> Result<Vec<(Digest, u64)>, StorageError> {
-        let size = |digest| Ok(self.link(repository, &digest)?.map(|link| (digest, link.size)));
+        self.blobs_at(repository, manifest, u64::MAX)
+    }
+
+    /// As [`Registry::blobs_of`], without the blobs that the repository got after a revision.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn blobs_at(
+        &self,
+        repository: &RepositoryName,
+        manifest: &ManifestRecord,
+        revision: u64,
+    ) -> Result<Vec<(Digest, u64)>, StorageError> {
+        let size = |digest| {
+            let link = self.link(repository, &digest)?.filter(|link| link.revision <= revision);
+            Ok(link.map(|link| (digest, link.size)))
+        };
         manifest.named().into_iter().filter_map(|digest| size(digest).transpose()).collect()
     }
 

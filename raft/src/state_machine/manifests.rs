@@ -18,6 +18,16 @@ pub(crate) const TAGS_MAX: usize = 1000;
 /// Stores a manifest if the repository holds its content, and points the tags at it (invariant I3). `is_fetched`: it came
 /// from another registry, so it can be fetched again, unless somebody pushes it as well.
 pub(super) fn put(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) -> Applied {
+    let allowed = state.rules().missing_content(&put.repository);
+    store(state, put, is_fetched, allowed)
+}
+
+/// As [`put`], whatever content is missing.
+pub(super) fn restore_partial(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) -> Applied {
+    store(state, put, is_fetched, MissingContent::All)
+}
+
+fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: MissingContent) -> Applied {
     if let Some(refusal) = state.being_deleted(&put.repository)? {
         return Ok(Err(refusal));
     }
@@ -26,7 +36,7 @@ pub(super) fn put(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool) ->
             return Ok(Err(refusal));
         }
     }
-    let missing = missing_content(state, put)?;
+    let missing = missing_content(state, put, allowed)?;
     if !missing.is_empty() {
         return Ok(Err(Refusal::ContentMissing(missing)));
     }
@@ -204,11 +214,10 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
     Ok(Ok(Outcome::Collected(collected)))
 }
 
-fn missing_content(state: &State<'_>, put: &ManifestPut) -> Result<Vec<Digest>, StorageError> {
+fn missing_content(state: &State<'_>, put: &ManifestPut, allowed: MissingContent) -> Result<Vec<Digest>, StorageError> {
     let blob = |digest: &Digest| state.exists(&keys::link(&put.repository, digest));
     let manifest = |digest: &Digest| state.exists(&keys::manifest(&put.repository, digest));
     let mut missing = BTreeSet::new();
-    let allowed = state.rules().missing_content(&put.repository);
     if allowed == MissingContent::All {
         return Ok(Vec::new());
     }

@@ -69,6 +69,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::UnlinkBlob { repository, digest } => blobs::unlink(state, repository, digest),
         Command::PutManifest(put) => manifests::put(state, put, false),
         Command::FetchManifest(put) => manifests::put(state, put, true),
+        Command::RestorePartialManifest { put, is_fetched } => manifests::restore_partial(state, put, *is_fetched),
         Command::DeleteManifest { repository, digest } => manifests::delete(state, repository, digest),
         Command::DeleteTag { repository, tag, condition } => tags::delete(state, repository, tag, *condition),
         Command::ChangeDocuments { changes, condition, rules } => {

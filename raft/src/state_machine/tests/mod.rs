@@ -28,6 +28,11 @@ fn blocked_manifests_are_kept() {
 }
 
 #[test]
+fn a_backup_brings_back_partial_images() {
+    check("restore");
+}
+
+#[test]
 fn a_full_quota_does_not_prevent_signing() {
     check("signatures");
 }

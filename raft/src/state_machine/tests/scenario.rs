@@ -160,6 +160,11 @@ pub(super) fn command(line: &str) -> Command {
             Command::PutManifest(put) => Command::FetchManifest(put),
             other => other,
         },
+        "partial" => match command(&words[1..].join(" ")) {
+            Command::PutManifest(put) => Command::RestorePartialManifest { put, is_fetched: false },
+            Command::FetchManifest(put) => Command::RestorePartialManifest { put, is_fetched: true },
+            other => other,
+        },
         "put" => Command::PutManifest(Box::new(ManifestPut {
             repository,
             digest: digest(words[2]),
