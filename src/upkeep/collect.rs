@@ -79,17 +79,17 @@ impl Upkeep {
         let is_noticed = self.is_in_force_for(&in_force, notice);
         let (retention, in_use) = (in_force.content, Arc::new(in_use));
         loop {
-            let (upkeep, last, retention, in_use) = (self.clone(), after.clone(), retention.clone(), in_use.clone());
+            let (upkeep, last, rules, used) = (self.clone(), after.clone(), retention.clone(), in_use.clone());
             let page = blocking(move || {
                 let now_ms = upkeep.consensus.now_ms();
                 let registry = upkeep.consensus.registry();
                 let page = registry.repositories(last.as_ref().map(RepositoryName::as_str), WALKED_AT_ONCE)?;
                 let found = page.into_iter().map(|repository| {
-                    let kept = retention.kept(&repository);
+                    let kept = rules.kept(&repository);
                     if kept.is_some() && !is_noticed {
                         return Ok((repository, Vec::new()));
                     }
-                    let untagged = upkeep.untagged(&repository, kept.as_ref(), &in_use)?.into_iter();
+                    let untagged = upkeep.untagged(&repository, kept.as_ref(), &used)?.into_iter();
                     let due = untagged.filter(|manifest| manifest.due_ms <= now_ms).map(|manifest| manifest.digest);
                     let due: Vec<Digest> = due.collect();
                     Ok((repository, due))
@@ -99,6 +99,10 @@ impl Upkeep {
             let page = page.await??;
             after = page.last().map(|(repository, _)| repository.clone());
             for (repository, untagged) in page {
+                let is_covered = self.consensus.rules().untagged_after_ms(&repository).is_some();
+                if is_covered && retention.kept(&repository).is_none() {
+                    self.delete_orphaned_tags(&repository, &in_use).await?;
+                }
                 for some in untagged.chunks(ONE_ENTRY) {
                     loop {
                         let (repository, digests) = (repository.clone(), some.to_vec());

@@ -3,6 +3,7 @@
 
 mod byte_rate;
 mod collect;
+mod companions;
 mod confirmation;
 mod delete_repository;
 mod error;

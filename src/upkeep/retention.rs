@@ -27,6 +27,9 @@ const PULLS_LATE: Duration = Duration::from_secs(2 * 60 * 60);
 /// The name of the rules in the history of tags.
 const ACTOR: &str = "retention";
 
+/// Why a tag such as `sha256-….sig` is deleted.
+const ORPHANED: &str = "its image no longer exists";
+
 /// How many tags and repositories are read at a time.
 const PAGE: usize = 1000;
 
@@ -98,6 +101,7 @@ impl Upkeep {
                     Ok(())
                 })?;
                 expired.bytes += upkeep.size_of(repository, manifests)?;
+                let Some(kept) = kept else { return Ok(()) };
                 let untagged = upkeep.untagged(repository, Some(kept), &in_use)?;
                 expired.untagged_total += untagged.len() as u64;
                 let left = limit.saturating_sub(expired.untagged.len());
@@ -142,13 +146,36 @@ impl Upkeep {
         }
     }
 
+    /// Deletes the signatures of deleted images in a repository that only `collect_untagged` covers.
+    pub(super) async fn delete_orphaned_tags(
+        &self,
+        repository: &RepositoryName,
+        in_use: &Arc<InUse>,
+    ) -> Result<(), CollectError> {
+        let (upkeep, repository, in_use) = (self.clone(), repository.clone(), in_use.clone());
+        let found = blocking(move || {
+            let mut found = Vec::new();
+            upkeep.each_expired(&repository, None, &in_use, |tag| {
+                found.extend((found.len() < FOUND_MAX).then_some(tag));
+                Ok(())
+            })?;
+            Ok::<_, StorageError>(found)
+        });
+        for tags in found.await??.chunks(ONE_ENTRY) {
+            self.delete_tags(tags.to_vec()).await?;
+        }
+        Ok(())
+    }
+
     async fn delete_tags(&self, tags: Vec<ExpiredTag>) -> Result<u64, CollectError> {
         let registry = self.consensus.registry().clone();
         let changes = blocking(move || {
             let mut changes = Vec::new();
             for ExpiredTag { repository, tag, digest, moved_ms, .. } in tags {
-                // Finding all expired tags may have taken minutes, and somebody may have pushed this one again.
-                if registry.tag(&repository, &tag)?.is_some_and(|now| now.time_ms == moved_ms) {
+                // Finding all expired tags may have taken minutes, and somebody may have pushed this one again, or the image
+                // that it signs.
+                let has_image = tag.companion_of().map_or(Ok(false), |image| registry.manifest_exists(&image))?;
+                if !has_image && registry.tag(&repository, &tag)?.is_some_and(|now| now.time_ms == moved_ms) {
                     let condition = Some(Condition::At(digest));
                     changes.push(TagChange { repository, tag, digest: None, condition });
                 }
@@ -190,18 +217,20 @@ impl Upkeep {
         }
     }
 
+    /// Calls `each` for every repository that a retention rule or `collect_untagged` covers.
     fn each_repository(
         &self,
         rules: &RetentionRules,
-        mut each: impl FnMut(&RepositoryName, &Kept<'_>) -> Result<(), StorageError>,
+        mut each: impl FnMut(&RepositoryName, Option<&Kept<'_>>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let mut after = None::<RepositoryName>;
         loop {
             let registry = self.consensus.registry();
             let page = registry.repositories(after.as_ref().map(RepositoryName::as_str), PAGE)?;
             for repository in &page {
-                if let Some(kept) = rules.kept(repository) {
-                    each(repository, &kept)?;
+                let kept = rules.kept(repository);
+                if kept.is_some() || self.consensus.rules().untagged_after_ms(repository).is_some() {
+                    each(repository, kept.as_ref())?;
                 }
             }
             after = page.into_iter().next_back();
@@ -211,54 +240,59 @@ impl Upkeep {
         }
     }
 
-    /// Calls `each` for every tag of a repository that no rule keeps.
+    /// Calls `each` for every tag of a repository that no rule keeps. Without a retention rule, these are only the
+    /// companions of deleted images.
     fn each_expired(
         &self,
         repository: &RepositoryName,
-        kept: &Kept<'_>,
+        kept: Option<&Kept<'_>>,
         in_use: &InUse,
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         // The oldest of the newest tags is on top.
         let mut newest = BinaryHeap::new();
+        let mut has_images = false;
         self.each_tag(repository, |tag| {
-            if self.is_companion(repository, &tag.tag, in_use)? {
-                return Ok(());
-            }
-            newest.push(Reverse(position(&tag)));
-            if newest.len() > kept.newest {
-                newest.pop();
+            if tag.tag.companion_of().is_none() {
+                has_images = true;
+                newest.push(Reverse(position(&tag)));
+                if newest.len() > kept.map_or(0, |kept| kept.newest) {
+                    newest.pop();
+                }
             }
             Ok(())
         })?;
+        // A repository with nothing but signatures holds those of images elsewhere, perhaps in another registry.
+        if !has_images {
+            return Ok(());
+        }
         let oldest_kept = newest.pop().map(|Reverse(oldest)| oldest);
-        let (now_ms, rules) = (self.consensus.now_ms(), self.consensus.rules());
-        let reason: Arc<str> = kept.reason().into();
+        let unkept: Option<Arc<str>> = kept.map(|kept| kept.reason().into());
         self.each_tag(repository, |tag| {
-            let age = Duration::from_millis(now_ms.saturating_sub(tag.moved_ms));
-            let runs = in_use.has_tag(repository, &tag.tag) || in_use.has_digest(repository, &tag.digest);
-            let is_evidence = self.consensus.registry().blocked_by(&tag.digest)?.is_some();
-            if runs || is_evidence || self.is_companion(repository, &tag.tag, in_use)? {
-                return Ok(());
-            }
-            let is_newest = oldest_kept.as_ref().is_some_and(|oldest| position(&tag) >= *oldest);
-            let is_kept = is_newest || kept.includes(&tag.tag, age) || rules.immutable(repository, &tag.tag).is_some();
-            if is_kept || self.was_pulled(repository, kept, &tag.digest, tag.moved_ms)? {
-                Ok(())
+            let reason = if tag.tag.companion_of().is_some() {
+                let may_expire = kept.is_some() || !self.may_be_image(repository, &tag.tag, &tag.digest)?;
+                (may_expire && self.is_orphaned(repository, &tag.tag, tag.moved_ms, in_use)?).then(|| ORPHANED.into())
             } else {
-                each(ExpiredTag { reason: reason.clone(), ..tag })
+                unkept.clone().filter(|_| oldest_kept.as_ref().is_none_or(|oldest| position(&tag) < *oldest))
+            };
+            match reason {
+                Some(reason) if !self.is_kept(&tag, kept, in_use)? => each(ExpiredTag { reason, ..tag }),
+                _ => Ok(()),
             }
         })
     }
 
-    /// Whether a tag belongs to an image of its repository, as signatures do. Then it is kept as long as that image
-    /// can be restored.
-    fn is_companion(&self, repository: &RepositoryName, tag: &Tag, in_use: &InUse) -> Result<bool, StorageError> {
-        let Some(subject) = tag.companion_of() else { return Ok(false) };
-        let registry = self.consensus.registry();
-        Ok(in_use.holds_signatures(repository)
-            || registry.manifest(repository, &subject)?.is_some()
-            || registry.former_manifest(repository, &subject)?.is_some())
+    /// Whether anything but its place among the newest keeps a tag.
+    fn is_kept(&self, tag: &ExpiredTag, kept: Option<&Kept<'_>>, in_use: &InUse) -> Result<bool, StorageError> {
+        let ExpiredTag { repository, tag, digest, moved_ms, .. } = tag;
+        let runs = in_use.has_tag(repository, tag) || in_use.has_digest(repository, digest);
+        let is_evidence = self.consensus.registry().blocked_by(digest)?.is_some();
+        if runs || is_evidence || self.consensus.rules().immutable(repository, tag).is_some() {
+            return Ok(true);
+        }
+        let Some(kept) = kept else { return Ok(false) };
+        let age = Duration::from_millis(self.consensus.now_ms().saturating_sub(*moved_ms));
+        Ok(kept.includes(tag, age) || self.was_pulled(repository, kept, digest, *moved_ms)?)
     }
 
     /// Whether a rule keeps a manifest because it, or one of the children of an index, was pulled recently. Putting or

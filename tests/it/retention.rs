@@ -1,12 +1,14 @@
 //! Retention rules.
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::client::Way;
-use chaos_tests::image::Image;
+use chaos_tests::client::{Client, Way};
+use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor};
+use chaos_tests::signing::{BUNDLE, attach};
 use chaos_tests::wait::until_ok;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::fixture::{SOON, each, flotilla, on_cluster, on_own_cluster, push_small, tags_of};
+use crate::fixture::{SOON, ZEROS, each, flotilla, on_cluster, on_cluster_with, on_own_cluster, push_small, tags_of};
 
 const RULES: &str = "kind: retention
 rules:
@@ -89,6 +91,87 @@ fn images_that_were_pulled_are_kept_and_those_without_a_tag_are_deleted() -> Res
         })
         .await?;
         client.manifest("ci/app", "pulled").await?.expect(&[200])?;
+        Ok(())
+    })
+}
+
+/// Attaches something to an image under each kind of tag. Returns the tags.
+async fn push_companions(cluster: &Cluster, repository: &str, digest: &str) -> Result<Vec<String>> {
+    let tags = ["", ".att", ".sbom", ".sig"].map(|suffix| digest.replace(':', "-") + suffix);
+    let referrer = attach(&cluster.client(), repository, Some(digest), BUNDLE, &json!({})).await?;
+    let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [descriptor(OCI_MANIFEST, &referrer)]});
+    cluster.client().put_manifest(repository, &tags[0], OCI_INDEX, index.to_string().into()).await?.expect(&[201])?;
+    for tag in &tags[1..] {
+        push_small(cluster, repository, tag).await?;
+    }
+    Ok(tags.into())
+}
+
+/// Applies the rules until a repository has no other tags than these.
+async fn keeps_only(client: &Client, paths: &[&str], repository: &str, mut tags: Vec<String>) -> Result<()> {
+    tags.sort();
+    until_ok(SOON, "the other tags are deleted", async || {
+        for path in paths {
+            client.post(path).await?.expect(&[200])?;
+        }
+        let found = tags_of(client, repository).await?;
+        ensure!(found == tags, "{found:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[test]
+fn signatures_take_no_place_among_the_newest_and_are_deleted_after_their_image() -> Result<()> {
+    const RUNS: [&str; 2] = ["/api/v1/retention/run", "/api/v1/gc/run"];
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let mut kept = Vec::from(["v1", "v2", "nightly"].map(String::from));
+        let (release, _) = push_small(cluster, "app", "v1").await?;
+        push_small(cluster, "app", "v2").await?;
+        let (elsewhere, _) = push_small(cluster, "other", "v1").await?;
+        for image in [release, elsewhere] {
+            kept.extend(push_companions(cluster, "app", &image.digest).await?);
+        }
+        // The image of these is in another registry.
+        let foreign = push_companions(cluster, "signatures", ZEROS).await?;
+        let (nightly, _) = push_small(cluster, "app", "nightly").await?;
+        let of_nightly = push_companions(cluster, "app", &nightly.digest).await?;
+        push_small(cluster, "app", "nightly").await?;
+        let early = push_companions(cluster, "app", ZEROS).await?;
+
+        client.apply("kind: retention\nrules: [{repositories: '**', keep_newest: 3}]").await?;
+        let plan = client.get("/api/v1/retention/plan").await?.json();
+        ensure!(plan["total"] == 0, "the image of {early:?} may still arrive: {plan}");
+
+        client.apply("kind: settings\ngarbage_grace: 1s\n").await?;
+        client.delete(&format!("/v2/app/manifests/{}", nightly.digest)).await?.expect(&[202])?;
+        keeps_only(&client, &RUNS, "app", [kept.clone(), of_nightly].concat()).await?;
+        client.apply("kind: settings\ngarbage_grace: 1s\nhistory: 1s\n").await?;
+        keeps_only(&client, &RUNS, "app", kept).await?;
+        ensure!(tags_of(&client, "signatures").await? == foreign);
+        Ok(())
+    })
+}
+
+#[test]
+fn signatures_of_untagged_images_are_collected_without_a_retention_rule() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let of_sources = ZEROS.replace(':', "-");
+        push_small(cluster, "app", &of_sources).await?;
+        push_small(cluster, "free", "v1").await?;
+        push_companions(cluster, "free", ZEROS).await?;
+        let mut kept = Vec::new();
+        for _ in 0..2 {
+            let (nightly, _) = push_small(cluster, "app", "nightly").await?;
+            kept = push_companions(cluster, "app", &nightly.digest).await?;
+        }
+        kept.extend(["nightly".to_owned(), of_sources]);
+        let rule = "collect_untagged: [{repositories: app, after: 1s}]";
+        client.apply(&format!("kind: settings\ngarbage_grace: 1s\nhistory: 1s\n{rule}")).await?;
+        keeps_only(&client, &["/api/v1/gc/run"], "app", kept).await?;
+        ensure!(tags_of(&client, "free").await?.len() == 5, "no rule covers it");
         Ok(())
     })
 }
