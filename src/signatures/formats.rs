@@ -74,6 +74,16 @@ pub(crate) fn signatures_in(manifest: &[u8]) -> Vec<Layer> {
     layers.into_iter().rev().filter(|layer| layer.format().is_some()).collect()
 }
 
+/// The config of a manifest that has signatures, unless it is larger than a signature may be.
+pub(crate) fn config_of_signature(manifest: &[u8]) -> Option<Digest> {
+    #[derive(Deserialize)]
+    struct Configured {
+        config: Layer,
+    }
+    let Configured { config } = serde_json::from_slice(manifest).ok()?;
+    (config.size <= SIZE_MAX && !signatures_in(manifest).is_empty()).then_some(config.digest)
+}
+
 /// Whether annotations say that a statement has another type.
 pub(super) fn hints_otherwise<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a String)>, kind: &str) -> bool {
     hint(annotations).is_some_and(|hint| hint != kind)

@@ -12,7 +12,7 @@ use crate::blocking::blocking;
 use crate::oci::extract::Reference;
 use crate::oci::manifests;
 use crate::remote::RemoteError;
-use crate::signatures::formats::{COUNT_MAX, SIZE_MAX, signatures_in};
+use crate::signatures::formats::{COUNT_MAX, SIZE_MAX, config_of_signature, signatures_in};
 use crate::signatures::search::newest_of_each_kind;
 
 /// For how many images the last attempt is remembered, and for how many signatures are fetched at a time.
@@ -93,9 +93,15 @@ impl Fetcher {
     async fn fetch_signature(&self, cached: &Cached, reference: &Reference) -> Result<(), RemoteError> {
         let (digest, record) = self.kept(cached, reference).await?;
         let manifest = manifests::bytes(&self.0.oci, &digest, &record).await?;
-        let layers = blocking(move || signatures_in(&manifest)).await?;
+        let (layers, config) = blocking(move || (signatures_in(&manifest), config_of_signature(&manifest))).await?;
         for layer in layers.into_iter().filter(|layer| layer.size <= SIZE_MAX).take(COUNT_MAX) {
             self.keep_blob(cached, layer.digest).await?;
+        }
+        // Admission does not read it, but clients cannot copy the signature without it.
+        if let Some(config) = config
+            && let Err(error) = self.keep_blob(cached, config).await
+        {
+            tracing::debug!(%error, repository = %cached.repository, %digest, "cannot fetch the config of a signature");
         }
         Ok(())
     }
