@@ -75,8 +75,11 @@ pub(crate) struct ImageManifest {
     pub(crate) bytes: u64,
     /// The manifest, encoded in base64; null if no node that answers has it.
     pub(crate) content: Option<String>,
-    /// The blobs that it names, as far as the repository holds them.
+    /// The blobs that it names, as far as the repository held them at the revision.
     pub(crate) blobs: Vec<SizedBlob>,
+    /// Whether it came from an upstream, so that it may be evicted. Releases before 0.13 do not say it.
+    #[serde(default)]
+    pub(crate) fetched: bool,
 }
 
 /// A blob and its size.
@@ -142,6 +145,7 @@ struct FoundManifest {
     digest: Digest,
     record: ManifestRecord,
     blobs: Vec<(Digest, u64)>,
+    fetched: bool,
 }
 
 /// What a page contains, before the manifests have been read.
@@ -187,7 +191,7 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
 
     let mut images =
         Images { revision, tags: rows.tags, manifests: Vec::with_capacity(rows.manifests.len()), blocks: rows.blocks };
-    for FoundManifest { repository, digest, record, blobs } in rows.manifests {
+    for FoundManifest { repository, digest, record, blobs, fetched } in rows.manifests {
         let content = match manifests::bytes(&node.oci, &digest, &record).await {
             Ok(bytes) => Some(STANDARD.encode(bytes)),
             // The other images can still be exported.
@@ -197,7 +201,7 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
         let blobs = blobs.into_iter().map(|(digest, bytes)| SizedBlob { digest, bytes }).collect();
         let (media_type, bytes) = (record.media_type, record.size);
         let repository = repository.name().clone();
-        images.manifests.push(ImageManifest { repository, digest, media_type, bytes, content, blobs });
+        images.manifests.push(ImageManifest { repository, digest, media_type, bytes, content, blobs, fetched });
     }
     let mut response = answer(revision, freshness);
     if let Some(next) = rows.next {
@@ -264,9 +268,16 @@ fn read(
                 let mut within = last.map_or(Within::End, |last| Within::Manifests(Some(last)));
                 for (digest, record) in manifests {
                     let Some(record) = record else { continue };
-                    let blobs = repository.blobs_of(&record)?;
+                    let blobs = repository.blobs_at(&record, revision)?;
+                    let fetched = repository.is_fetched(&digest)?;
                     bytes += record.size + blocks.add(&repository, digest)?;
-                    rows.manifests.push(FoundManifest { repository: repository.clone(), digest, record, blobs });
+                    rows.manifests.push(FoundManifest {
+                        repository: repository.clone(),
+                        digest,
+                        record,
+                        blobs,
+                        fetched,
+                    });
                     if bytes >= PAGE_BYTES {
                         within = Within::Manifests(Some(digest));
                         break;

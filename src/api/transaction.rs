@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use actix_web::http::StatusCode;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
 use flotilla_raft::json::{Object, objects};
-use flotilla_raft::{Command, Condition, TagChange};
+use flotilla_raft::{Command, Condition, TagChange, actor};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -20,6 +20,8 @@ use crate::http::request::client;
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::oci::condition;
+use crate::oci::restore::Restore;
+use crate::upstream::RESTORING_ACTOR;
 
 /// The maximum number of changes in a transaction, which is stored in one log entry.
 const CHANGES_MAX: usize = 1000;
@@ -57,6 +59,12 @@ pub(crate) struct TagsChanged {
 
 /// Changes several tags at once: all of them or none.
 #[utoipa::path(
+    params(
+        ("restore" = Option<bool>, Query,
+            description = "For administrators: the tags come from a backup, and may belong to an upstream"),
+        ("fetched" = Option<bool>, Query,
+            description = "With `restore`: the tags came from an upstream, so their images may be evicted"),
+    ),
     request_body = Transaction,
     responses(
         (status = 200, body = TagsChanged, description = "All changes were made"),
@@ -80,17 +88,20 @@ pub(super) async fn transact(
     let also = changes.iter().map(|TagChange { repository, tag, .. }| format!("{repository}:{tag}")).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
     let client = client(&request)?;
+    let restore = Restore::of(&request)?;
     for (number, TagChange { repository, digest, .. }) in changes.iter().enumerate() {
         let needed = if digest.is_some() { Permission::Push } else { Permission::Manage };
         if !client.may(needed, Some(repository)) {
             let message = format!("{} may not {needed} {repository}", client.name());
             return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message).in_change(number as u32));
         }
-        if digest.is_some() {
+        if digest.is_some() && restore.is_none() {
             node.fetcher.check_push(repository).map_err(|error| error.in_change(number as u32))?;
         }
     }
-    let revision = propose(&node, Command::MoveTags(changes)).await?;
+    let is_fetched = restore.is_some_and(|restore| restore.is_fetched);
+    let actor = if is_fetched { RESTORING_ACTOR.into() } else { actor::current() };
+    let revision = actor::on_behalf_of(actor, propose(&node, Command::MoveTags(changes))).await?;
     Ok(at_revision(revision, Freshness::Current, &TagsChanged { revision }))
 }
 

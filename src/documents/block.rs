@@ -91,7 +91,8 @@ impl Block {
         (digests.len() > self.digests.len()).then(|| Self::write_as(&self.name, &self.image, &self.reason, &digests))
     }
 
-    fn write_as(name: &str, image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
+    /// The text of a block with this name.
+    pub(crate) fn write_as(name: &str, image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
         let list = if digests.is_empty() { " []" } else { "" };
         let mut text =
             format!("kind: block\nname: {name}\nimage: {}\nreason: {}\ndigests:{list}\n", json!(image), json!(reason));

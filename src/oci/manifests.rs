@@ -6,7 +6,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
-use flotilla_raft::command::INLINE_BODY_MAX;
+use flotilla_raft::command::{INLINE_BODY_MAX, PARTIAL_RESTORE_LEVEL};
 use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::content::{self, Content};
 use super::extract::Reference;
 use super::manifest_document::ManifestDocument;
+use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
 use super::{condition, past};
 use crate::http::FLOTILLA_REVISION;
@@ -144,7 +145,8 @@ pub(crate) async fn put(
     let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
     let subject = put.subject;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
-    let stored = propose(oci, put, &bytes, Command::PutManifest).await?;
+    let Restore { is_fetched, is_partial } = Restore::of(request)?.unwrap_or_default();
+    let stored = propose(oci, put, &bytes, |put| command(oci, put, is_fetched, is_partial)).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
     oci.hot.put(digest, bytes);
     oci.pulls.note(&repository, &digest);
@@ -253,9 +255,7 @@ pub(crate) async fn store(
     let (_, document) = examine(oci, &Reference::Digest(digest), media_type, bytes.clone()).await?;
     let (tags, condition) = tag.map_or((Vec::new(), None), |(tag, condition)| (vec![tag], Some(condition)));
     let put = ManifestPut { tags, condition, ..described(repository, digest, &bytes, document) };
-    let is_fetched = origin == Origin::Upstream && oci.consensus.level() >= FETCHED_LEVEL;
-    let command = if is_fetched { Command::FetchManifest } else { Command::PutManifest };
-    let stored = propose(oci, put, &bytes, command).await?;
+    let stored = propose(oci, put, &bytes, |put| command(oci, put, origin == Origin::Upstream, false)).await?;
     // Otherwise, the next client would make this node fetch it again.
     oci.consensus.wait_applied(stored.revision, APPLIED_WITHIN).await;
     stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))
@@ -316,12 +316,24 @@ fn invalid(reason: impl std::fmt::Display) -> HttpError {
     HttpError::bad_request(Code::ManifestInvalid, format!("the manifest is not valid: {reason}"))
 }
 
+/// The command for a manifest. At a level that cannot record where it came from, or that it is partial, it counts as pushed.
+fn command(oci: &Oci, put: Box<ManifestPut>, is_fetched: bool, is_partial: bool) -> Command {
+    let level = oci.consensus.level();
+    if is_partial && level >= PARTIAL_RESTORE_LEVEL {
+        Command::RestorePartialManifest { put, is_fetched }
+    } else if is_fetched && level >= FETCHED_LEVEL {
+        Command::FetchManifest(put)
+    } else {
+        Command::PutManifest(put)
+    }
+}
+
 /// Stores the bytes first, then proposes the manifest.
 async fn propose(
     oci: &Oci,
     put: ManifestPut,
     bytes: &Bytes,
-    command: fn(Box<ManifestPut>) -> Command,
+    command: impl Fn(Box<ManifestPut>) -> Command,
 ) -> Result<Answer, HttpError> {
     let with_body = |body| {
         let command = command(Box::new(ManifestPut { body, ..put.clone() }));

@@ -11,6 +11,7 @@ pub(crate) mod platform;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;
 mod referrers;
+pub(crate) mod restore;
 mod shared_rows;
 pub(crate) mod tags;
 pub(crate) mod uploads;

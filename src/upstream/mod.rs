@@ -65,6 +65,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Prefix of the actor that stores fetched images.
 const UPSTREAM_ACTOR: &str = "upstream:";
 
+/// The actor of tags of fetched images that come from a backup. With this prefix, they do not keep their images from being
+/// evicted.
+pub(crate) const RESTORING_ACTOR: &str = "upstream:backup";
+
 /// Fetches what clients pull from the repositories of upstreams. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Fetcher(Arc<FetcherInner>);

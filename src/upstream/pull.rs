@@ -17,6 +17,7 @@ use crate::http::route::Route;
 use crate::http::view::Repository;
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::oci::extract::Reference;
+use crate::oci::restore::Restore;
 use crate::oci::{self, tags};
 
 /// Confirms that the parameter `ns` was used (distribution specification, «Registry Proxying»).
@@ -43,7 +44,9 @@ pub(crate) async fn serve(
         }
         Some(_) if request.method() == Method::DELETE => oci::serve(oci, request, route, payload).await,
         Some(Cached { repository, .. }) => {
-            fetcher.check_push(&repository)?;
+            if Restore::of(request)?.is_none() {
+                fetcher.check_push(&repository)?;
+            }
             oci::serve(oci, request, route, payload).await
         }
     }

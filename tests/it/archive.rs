@@ -15,7 +15,7 @@ use chaos_tests::{ports, tools};
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::fixture::{RUNTIME, SOON, flotilla, on_cluster_with, push_small, tags_of};
+use crate::fixture::{RUNTIME, SOON, flotilla, on_cluster_with, push_small, succeeds, tags_of};
 
 const MIB: usize = 1 << 20;
 
@@ -247,6 +247,60 @@ fn a_damaged_archive_is_refused() -> Result<()> {
         // The backup of one cluster must not replace that of another.
         let (done, said) = flotilla(&["export", archive, "--url", &target.node(0).url]).await?;
         ensure!(!done && said.contains("has exports of another cluster"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn an_incomplete_export_does_not_take_the_place_of_a_complete_one() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let folder = tempfile::tempdir()?;
+        let archive = folder.path().to_str().context("a path")?;
+        let exports = || -> Result<Vec<_>> {
+            let files = std::fs::read_dir(folder.path().join("exports"))?.flatten().map(|file| file.path());
+            Ok(files.collect::<BTreeSet<_>>().into_iter().collect())
+        };
+        let mut layers = Vec::new();
+        for tag in ["v1", "v2", "v3", "v4"] {
+            layers.push(sha256(&push_small(cluster, "app", tag).await?.0.blobs[1]));
+            export(cluster, &[archive]).await?;
+        }
+        let all = exports()?;
+        std::fs::remove_file(folder.path().join("blobs").join(layers[2].replace(':', "/")))?;
+        for _ in 0..2 {
+            let (done, said) = flotilla(&["export", "prune", archive, "--keep", "1"]).await?;
+            ensure!(exports()? == [all[1].clone(), all[3].clone()], "{said}");
+            ensure!(done && said.contains("Kept 1 older export"), "{said}");
+        }
+        export(cluster, &["--keep", "1", archive]).await?;
+        ensure!(exports()?.len() == 1, "the newest one is complete");
+        Ok(())
+    })
+}
+
+#[test]
+fn an_import_only_widens_blocks() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let (client, folder) = (cluster.client(), tempfile::tempdir()?);
+        let archive = folder.path().to_str().context("a path")?;
+        let block = |name: &str, digests: &str| {
+            format!("kind: block\nname: {name}\nimage: reg.example/app:{name}\nreason: hostile\ndigests: [{digests}]\n")
+        };
+        let mut digests = Vec::new();
+        for tag in ["first", "second", "third"] {
+            digests.push(push_small(cluster, "app", tag).await?.0.digest);
+        }
+        client.apply(&[block("moved", &digests[0]), block("named", &digests[2])].join("---\n")).await?;
+        export(cluster, &["--everything", archive]).await?;
+        // A block without digests stops its tag, whatever that points at.
+        client.apply(&[block("moved", &digests[1]), block("named", "")].join("---\n")).await?;
+        succeeds(cluster, &["import", "--everything", archive]).await?;
+        for digest in &digests {
+            client.manifest("app", digest).await?.expect(&[403])?;
+        }
+        ensure!(client.get("/api/v1/documents/block/named").await?.text() == block("named", ""));
+        let said = succeeds(cluster, &["import", "--everything", archive]).await?;
+        ensure!(!said.contains("Blocked"), "{said}");
         Ok(())
     })
 }

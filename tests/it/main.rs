@@ -7,6 +7,7 @@ mod any_node;
 mod architecture;
 mod archive;
 mod blocks;
+mod cache_backups;
 mod changes;
 mod chart;
 mod clients;

@@ -1,6 +1,8 @@
 //! `flotilla import`: pushes the images of an archive or of another registry.
 
+mod documents;
 mod options;
+mod present;
 mod provider;
 mod tags;
 
@@ -12,8 +14,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use flotilla_raft::rules::glob;
 use flotilla_raft::{RepositoryName, Tag};
@@ -24,21 +24,18 @@ use parking_lot::Mutex;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
+use super::holdings::elsewhere;
+use super::inventory::{ImageKey, Inventory, Parts};
 use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
-use super::listing::list_images;
 use super::missing::Missing;
 use super::other_registry::{OtherRegistry, REFERRERS_MAX};
 use super::store::Archive;
-use crate::api::images::ImageManifest;
-use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, GaveUp};
-use crate::cli::block;
 use crate::cli::output::{complain, counted, say};
-use crate::documents::block::Block;
-use crate::documents::split;
-use crate::health::members::Blobs;
-use crate::oci::manifest_document::{ManifestDocument, is_index};
+use crate::oci::manifest_document::is_index;
+use crate::oci::restore::Restore;
 use crate::remote::RemoteReferrer;
+use present::Present;
 use provider::Provider;
 use tags::Changed;
 
@@ -50,29 +47,64 @@ const PUSHES: usize = 8;
 /// How often a long import reports its progress.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// What the registry has, and what has been pushed since.
-#[derive(Default)]
-struct Present {
-    manifests: Mutex<HashSet<(RepositoryName, Digest)>>,
-    /// Manifests that it lists, but cannot read. They are pushed again if the source has them.
-    unreadable: HashSet<(RepositoryName, Digest)>,
-    /// Manifests that it has, but whose blobs may be lost. They are pushed again as well.
-    suspect: HashSet<(RepositoryName, Digest)>,
-    /// The manifests that were missing or lacked a blob, and have been pushed.
-    imported: Mutex<HashSet<(RepositoryName, Digest)>>,
-    tags: HashSet<(RepositoryName, Tag)>,
-}
-
 /// What an import needs to know about its source.
 struct ImportSource {
     provider: Provider,
+    /// `None` unless the images come from an export and keep their names.
+    export: Option<RestoredExport>,
     media_types: Mutex<HashMap<Digest, String>>,
     missing: Missing,
+}
+
+/// An export that is restored.
+struct RestoredExport {
+    inventory: Inventory,
+    /// What it left out because of `--since`, if that is needed to infer its gaps.
+    elsewhere: HashSet<Digest>,
+    /// The manifests that the registry had lost.
+    lost: Vec<ImageKey>,
+}
+
+impl RestoredExport {
+    async fn of(archive: &Archive, index: &Index) -> Self {
+        let mut inventory = Inventory::of(archive, index).await;
+        inventory.infer_fetched(archive, index).await;
+        // A damaged index of another export must not prevent a restore.
+        let elsewhere =
+            if inventory.is_exact() { HashSet::new() } else { elsewhere(archive).await.unwrap_or_default() };
+        Self { inventory, elsewhere, lost: index.lost_manifests().collect() }
+    }
+}
+
+/// What became of a blob.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PushedBlob {
+    Uploaded,
+    /// The registry had it.
+    Present,
+    /// Neither the registry nor the source has it.
+    Nowhere,
 }
 
 impl ImportSource {
     fn media_type(&self, digest: &Digest) -> Option<String> {
         self.media_types.lock().get(digest).cloned()
+    }
+
+    /// What a manifest names that the exported repository did not hold.
+    fn absent(&self, key: &ImageKey, parts: &Parts) -> HashSet<Digest> {
+        let Some(RestoredExport { inventory, elsewhere, .. }) = &self.export else { return HashSet::new() };
+        let absent =
+            inventory.absent(key, parts, |digest| self.provider.may_have(digest) || elsewhere.contains(digest));
+        if inventory.is_doubtful(parts, &absent) {
+            self.missing.note_doubtful(name_of(key, &[]));
+        }
+        absent
+    }
+
+    /// The path of a request that writes something of this source.
+    fn path(&self, path: String, restore: Restore) -> String {
+        if self.export.is_some() { restore.added_to(&path) } else { path }
     }
 
     /// Whether an error with the context [`GaveUp`] concerns all images, and not only one whose blob is damaged.
@@ -120,6 +152,7 @@ impl Import {
 
     async fn import_all(&self, missing: &Missing) -> anyhow::Result<Changed> {
         let is_registry = self.archive.starts_with("http://") || self.archive.starts_with("https://");
+        let mut export = None;
         let (provider, found) = match is_registry {
             true => {
                 ensure!(
@@ -131,13 +164,16 @@ impl Import {
             }
             false => {
                 let archive = Archive::open(&self.archive)?;
-                let found = self.index(&archive).await?.manifests;
+                let index = self.index(&archive).await?;
+                if index.revision().is_some() && self.into.is_none() {
+                    export = Some(RestoredExport::of(&archive, &index).await);
+                }
                 let blobs = archive.blobs().await?.into_keys().collect();
-                (Provider::Archive(archive, blobs), found)
+                (Provider::Archive(archive, blobs), index.manifests)
             }
         };
         // Before another registry is read, which may take long: without a login, this fails at once.
-        let (registry, indexes) = self.present(is_registry).await?;
+        let (registry, indexes) = self.present(&provider).await?;
         let mut tags = match &provider {
             Provider::Registry(other) => other.all_tags(&self.repository, indexes).await?,
             Provider::Archive(..) => Vec::new(),
@@ -160,11 +196,7 @@ impl Import {
             self.repository
         );
 
-        let repositories: HashSet<RepositoryName> = images
-            .iter()
-            .filter_map(|(_, image)| Destination::parse(image.reference()?))
-            .map(|found| found.repository)
-            .collect();
+        let repositories: HashSet<RepositoryName> = images.iter().filter_map(|(_, image)| image.repository()).collect();
         ensure!(
             self.into.is_none() || repositories.len() < 2,
             "{provider} has images of {} repositories, so they cannot all be imported into one",
@@ -177,47 +209,27 @@ impl Import {
             }
         }
 
+        for key in export.iter().flat_map(|export| &export.lost) {
+            if wanted.is_match(key.0.as_str()) && !registry.lists(key) {
+                missing.note(name_of(key, &[]), &anyhow!("the registry had lost it when it was exported"));
+            }
+        }
+
         let media_types = images.iter().map(|(_, image)| (image.digest, image.media_type.clone())).collect();
-        let source = ImportSource { provider, media_types: Mutex::new(media_types), missing: missing.clone() };
+        let source = ImportSource { provider, export, media_types: Mutex::new(media_types), missing: missing.clone() };
         let tags = tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None));
         let images = images.into_iter().map(|(to, image)| (to, Some(image))).chain(tags).collect();
         let images = self.copy_all(&source, &registry, images).await;
         let imported = counted(registry.imported.lock().len(), "manifest");
-        let changed = self.change_tags(&source.provider, images).await?;
+        let fetched = source.export.is_some().then(|| registry.fetched.into_inner());
+        let changed = self.change_tags(&source.provider, images, fetched).await?;
         say(format_args!("Imported {imported}; changed {}.", counted(changed.count, "tag")));
         for document in documents {
             if let Provider::Archive(archive, _) = &source.provider {
-                self.apply(archive, &document.digest).await?;
+                self.apply_documents(archive, &document.digest).await?;
             }
         }
         Ok(changed)
-    }
-
-    /// What the registry here has, and the contents of its indexes if they are needed.
-    async fn present(&self, needs_indexes: bool) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
-        let (mut registry, mut indexes) = (Present::default(), HashMap::new());
-        let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
-        list_images(&self.node, None, pattern, false, async |page| {
-            registry.tags.extend(page.tags.into_iter().map(|tag| (tag.repository, tag.tag)));
-            for ImageManifest { repository, digest, media_type, content, .. } in page.manifests {
-                if let Some(index) = content.as_ref().filter(|_| needs_indexes && is_index(&media_type)) {
-                    indexes.insert(digest, STANDARD.decode(index)?.into());
-                }
-                match content {
-                    Some(_) => registry.manifests.get_mut().insert((repository, digest)),
-                    None => registry.unreadable.insert((repository, digest)),
-                };
-            }
-            Ok(())
-        })
-        .await?;
-        // A node knows images whose blobs are lost, and pushing them again brings these back.
-        let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
-        let may_be_lost = |blobs: Blobs| blobs.missing > 0 || blobs.nowhere > 0 || !blobs.compared;
-        if status.is_ok_and(|(status, _)| status.nodes.iter().any(|node| node.blobs.is_some_and(may_be_lost))) {
-            registry.suspect = std::mem::take(registry.manifests.get_mut());
-        }
-        Ok((registry, indexes))
     }
 
     /// Copies images, unless the registry has them. Returns those that are complete.
@@ -371,39 +383,70 @@ impl Import {
                 return Ok(());
             }
             if !source.provider.may_have(&digest) {
-                if registry.suspect.contains(&key) || registry.unreadable.contains(&key) {
+                if registry.lists(&key) {
                     return Ok(());
                 }
                 bail!("neither {} nor the registry has the manifest {digest} of {repository}: import an earlier export first", source.provider);
             }
             let manifest = source.provider.manifest(&repository, &digest).await?;
-            let document = ManifestDocument::parse(source.media_type(&digest).as_deref(), &manifest);
-            let document = document.map_err(|reason| anyhow!("the manifest {digest} is not valid: {reason}"))?;
-            for child in document.manifests {
-                // Some registries allow indexes with missing images. The one here decides for itself.
-                let is_here = registry.manifests.lock().contains(&(repository.clone(), child));
-                if !is_here && source.provider.has(&repository, &child).await? {
-                    self.push(source, registry, repository.clone(), child).await?;
+            let parts = Parts::parse(&digest, source.media_type(&digest).as_deref(), &manifest)?;
+            let (document, absent) = (&parts.document, source.absent(&key, &parts));
+            // Some registries allow images with missing parts. The one here decides for itself.
+            let mut lacking = None;
+            for child in document.manifests.iter().filter(|child| !absent.contains(*child)) {
+                let is_here = registry.manifests.lock().contains(&(repository.clone(), *child));
+                if !is_here && source.provider.has(&repository, child).await? {
+                    self.push(source, registry, repository.clone(), *child).await?;
+                } else if !registry.lists(&(repository.clone(), *child)) {
+                    lacking = Some(*child);
                 }
             }
             let mut was_needed = !registry.suspect.contains(&key);
-            for blob in [document.blobs, document.either, document.mentions].concat() {
-                was_needed |= self.push_blob(source, &repository, &blob).await?;
+            let blobs = document.blobs.iter().chain(&document.either).chain(&document.mentions);
+            for blob in blobs.filter(|blob| !absent.contains(*blob)) {
+                let pushed = self.push_blob(source, &repository, blob).await?;
+                was_needed |= pushed == PushedBlob::Uploaded;
+                if pushed == PushedBlob::Nowhere && !document.mentions.contains(blob) && !registry.lists(&(repository.clone(), *blob)) {
+                    lacking = Some(*blob);
+                }
             }
-            let path = format!("/v2/{repository}/manifests/{digest}");
-            api::patiently(async || {
-                let put = self.request(Method::PUT, &path, |request| {
-                    request.header(CONTENT_TYPE, &document.media_type).body(manifest.clone())
-                });
-                put.await
-            })
-            .await
-            .with_context(|| format!("cannot push {repository}@{digest}"))?;
+            let was_fetched = |export: &RestoredExport| export.inventory.was_fetched(&key, !absent.is_empty());
+            // A push would keep an image that the cache has here from ever being evicted.
+            let is_fetched = if registry.lists(&key) {
+                registry.fetched.lock().contains(&key)
+            } else {
+                source.export.as_ref().is_some_and(was_fetched)
+            };
+            let restore = Restore { is_fetched, is_partial: !absent.is_empty() && lacking.is_none() };
+            self.put_manifest(source, &key, &document.media_type, manifest, restore).await?;
+            if let Some(lacking) = lacking.filter(|_| source.export.is_some()) {
+                source.missing.note_incomplete(name_of(&key, &[]), &source.provider, &lacking);
+            }
+            registry.fetched.lock().extend(is_fetched.then(|| key.clone()));
             registry.imported.lock().extend(was_needed.then(|| key.clone()));
             registry.manifests.lock().insert(key);
             Ok(())
         }
         .boxed_local()
+    }
+
+    async fn put_manifest(
+        &self,
+        source: &ImportSource,
+        (repository, digest): &ImageKey,
+        media_type: &str,
+        manifest: Bytes,
+        restore: Restore,
+    ) -> anyhow::Result<()> {
+        let path = source.path(format!("/v2/{repository}/manifests/{digest}"), restore);
+        let fill = |request: RequestBuilder| request.header(CONTENT_TYPE, media_type).body(manifest.clone());
+        let put = api::patiently(async || self.request(Method::PUT, &path, fill).await).await;
+        let advice = if restore.is_partial {
+            ", which was only partly stored (that needs an administrator, and a cluster whose upgrade to 0.13 is complete)"
+        } else {
+            ""
+        };
+        put.map(drop).with_context(|| format!("cannot push {repository}@{digest}{advice}"))
     }
 
     /// Sends a request to the registry here.
@@ -422,33 +465,33 @@ impl Import {
     }
 
     /// Uploads a blob, unless the registry has it. Does nothing if the source does not have it either: the registry decides
-    /// whether it accepts the manifest without it. Returns whether it was uploaded.
+    /// whether it accepts the manifest without it.
     async fn push_blob(
         &self,
         source: &ImportSource,
         repository: &RepositoryName,
         digest: &Digest,
-    ) -> anyhow::Result<bool> {
-        let start = format!("/v2/{repository}/blobs/uploads/?mount={digest}");
+    ) -> anyhow::Result<PushedBlob> {
+        let start = source.path(format!("/v2/{repository}/blobs/uploads/?mount={digest}"), Restore::default());
         api::patiently(async || {
             let started = self.request(Method::POST, &start, |request| request).await?;
             if started.status() == StatusCode::CREATED {
-                return Ok(false);
+                return Ok(PushedBlob::Present);
             }
             let location = location(&started).map_err(Failure::Final)?;
             let Some(bytes) = source.provider.blob(repository, digest).await? else {
                 let cancelled = self.node.open(Method::DELETE, &location, |request| request).await;
-                return cancelled.map(|_| false).map_err(Failure::Temporary);
+                return cancelled.map(|_| PushedBlob::Nowhere).map_err(Failure::Temporary);
             };
             let interrupted = Arc::new(Mutex::new(None));
             let noted = interrupted.clone();
             let bytes = bytes.inspect_err(move |error| *noted.lock() = Some(error.to_string()));
             let separator = if location.contains('?') { '&' } else { '?' };
-            let upload = format!("{location}{separator}digest={digest}");
+            let upload = source.path(format!("{location}{separator}digest={digest}"), Restore::default());
             let put = self.request(Method::PUT, &upload, |request| {
                 request.header(CONTENT_TYPE, "application/octet-stream").body(Body::wrap_stream(bytes))
             });
-            let put = put.await.map(|_| true);
+            let put = put.await.map(|_| PushedBlob::Uploaded);
             // Then the error of the upload would blame the wrong side.
             match interrupted.lock().take() {
                 Some(reason) => Err(Failure::Temporary(anyhow!("{} interrupted {digest}: {reason}", source.provider))),
@@ -462,48 +505,6 @@ impl Import {
             ),
             _ => error.context(format!("cannot push the blob {digest} to {repository}")),
         })
-    }
-
-    /// Applies the blocks of some images before these arrive, so that they can never be pulled.
-    async fn apply_blocks(
-        &self,
-        archive: &Archive,
-        digest: &Digest,
-        images: &[(Destination, Descriptor)],
-    ) -> anyhow::Result<()> {
-        let digests: HashSet<_> = images.iter().map(|(_, image)| image.digest).collect();
-        for (_, text) in split(str::from_utf8(&archive.manifest(digest).await?)?) {
-            let Block { name, image, digests: blocked, .. } = Block::parse(&text)?;
-            if !blocked.iter().any(|digest| digests.contains(digest)) {
-                continue;
-            }
-            let applied = self.apply_block(&name, &blocked, text).await;
-            if applied.with_context(|| format!("nothing was imported, because {image} has to be blocked first"))? {
-                say(format_args!("Blocked {image}, as it was when it was exported (block/{name})."));
-            }
-        }
-        Ok(())
-    }
-
-    /// Creates a block, or adds its digests to the one with its name. Returns whether that changed anything.
-    async fn apply_block(&self, name: &str, digests: &[Digest], text: String) -> anyhow::Result<bool> {
-        let merged =
-            |current: Option<Block>| current.map_or_else(|| Some(text.clone()), |block| block.widened(digests));
-        let answer = block::update(&self.node, name, "?restore=true", &merged).await;
-        Ok(answer.map_err(Failure::into_error)?.is_some())
-    }
-
-    /// Applies the documents in the archive, or says that there are some.
-    async fn apply(&self, archive: &Archive, digest: &Digest) -> anyhow::Result<()> {
-        if !self.everything {
-            say("The archive also contains users, access rules, policies and settings. Apply them with --everything.");
-            return Ok(());
-        }
-        let text = archive.manifest(digest).await?;
-        let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", |request| request.body(text));
-        put.await.context("cannot apply the documents")?;
-        say("Applied users, access rules, policies and settings.");
-        Ok(())
     }
 }
 

@@ -34,6 +34,20 @@ pub(super) const ELSEWHERE: &str = "";
 /// The annotation with the id of the exported cluster. Empty if the user could not see it, and perhaps not all images.
 pub(super) const CLUSTER: &str = "flotilla.cluster";
 
+/// The annotation with the number of blobs and manifests that the registry had lost. Exports of releases before 0.13 have
+/// neither this one nor the next three.
+pub(super) const LOST: &str = "flotilla.lost";
+
+/// The annotation with the lost manifests, as `repository@digest`, separated by commas. The index does not list them.
+pub(super) const LOST_MANIFESTS: &str = "flotilla.lost-manifests";
+
+/// The annotation with the digests that a manifest names but its repository did not hold, separated by commas. A cache
+/// only holds what was pulled.
+pub(super) const ABSENT: &str = "flotilla.absent";
+
+/// The annotation of a manifest that came from an upstream.
+pub(super) const FETCHED: &str = "flotilla.fetched";
+
 /// The media type of the documents in an archive: users, access rules and settings.
 pub(super) const DOCUMENTS: &str = "application/yaml";
 
@@ -58,6 +72,27 @@ pub(super) struct Index {
     pub(super) annotations: BTreeMap<String, String>,
 }
 
+impl Index {
+    /// The revision of the export; `None` if another tool wrote the index.
+    pub(super) fn revision(&self) -> Option<u64> {
+        self.annotations.get(REVISION)?.parse().ok()
+    }
+
+    /// Whether it only lists the images that a site has already.
+    pub(super) fn is_elsewhere(&self) -> bool {
+        self.annotations.get(PART).is_some_and(|part| part == ELSEWHERE)
+    }
+
+    /// The manifests that the registry had lost.
+    pub(super) fn lost_manifests(&self) -> impl Iterator<Item = (RepositoryName, Digest)> {
+        let names = self.annotations.get(LOST_MANIFESTS).into_iter().flat_map(|names| names.split(','));
+        names.filter_map(|name| {
+            let (repository, digest) = name.split_once('@')?;
+            Some((repository.parse().ok()?, digest.parse().ok()?))
+        })
+    }
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Descriptor {
@@ -77,6 +112,16 @@ impl Descriptor {
     /// Its name in the archive, if it has one.
     pub(super) fn reference(&self) -> Option<&str> {
         self.annotations.get(REFERENCE).map(String::as_str)
+    }
+
+    /// The repository in its name.
+    pub(super) fn repository(&self) -> Option<RepositoryName> {
+        Some(Destination::parse(self.reference()?)?.repository)
+    }
+
+    /// Whether it is a manifest, and not documents or a blob.
+    pub(super) fn is_manifest(&self) -> bool {
+        ![DOCUMENTS, BLOCKS, BLOB].contains(&self.media_type.as_str())
     }
 }
 

@@ -1,10 +1,11 @@
 //! What an import could not copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use flotilla_storage::Digest;
 use parking_lot::Mutex;
 
 use crate::cli::api::GaveUp;
@@ -23,6 +24,10 @@ struct Noted {
     lines: Vec<String>,
     /// A line for each image whose signatures could not be listed.
     unknown: BTreeMap<String, String>,
+    /// A line for each image that the registry accepted although a part of it is lost.
+    incomplete: BTreeSet<String>,
+    /// Images without some blobs, which the exported registry probably never had.
+    doubtful: BTreeSet<String>,
     /// Why nothing else can be copied.
     end: Option<String>,
     /// The line for the first one that was affected by the end, and the number of others.
@@ -46,6 +51,16 @@ impl Missing {
         self.0.lock().unknown.entry(image.to_owned()).or_insert_with(line);
     }
 
+    /// Notes that an image was imported without a part that its source should have.
+    pub(super) fn note_incomplete(&self, image: String, source: impl Display, part: &Digest) {
+        self.0.lock().incomplete.insert(format!("{image} is incomplete: neither {source} nor the registry has {part}"));
+    }
+
+    /// Notes that an image lacks blobs which need not be lost. That is no failure.
+    pub(super) fn note_doubtful(&self, image: String) {
+        self.0.lock().doubtful.insert(image);
+    }
+
     /// Returns what was found, or notes that it was not copied.
     pub(super) fn or_note<T>(&self, name: impl Display, found: anyhow::Result<T>) -> Option<T> {
         found.map_err(|error| self.note(name, &error)).ok()
@@ -64,13 +79,19 @@ impl Missing {
 
     pub(super) fn is_empty(&self) -> bool {
         let noted = self.0.lock();
-        noted.lines.is_empty() && noted.unknown.is_empty() && noted.left.is_none()
+        noted.lines.is_empty() && noted.unknown.is_empty() && noted.incomplete.is_empty() && noted.left.is_none()
     }
 
     /// Prints what was not copied.
     pub(super) fn print(&self) {
         let noted = self.0.lock();
-        noted.lines.iter().chain(noted.unknown.values()).for_each(complain);
+        if let Some(first) = noted.doubtful.first() {
+            complain(format_args!(
+                "warning: the archive lacks blobs of {}, such as {first}. A cache only has the blobs that were pulled",
+                counted(noted.doubtful.len(), "image")
+            ));
+        }
+        noted.lines.iter().chain(&noted.incomplete).chain(noted.unknown.values()).for_each(complain);
         if let Some((first, others)) = &noted.left {
             complain(first);
             if *others > 0 {

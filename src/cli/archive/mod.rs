@@ -4,7 +4,9 @@
 //! `repository@digest`. `exports/` has one such index for each export.
 
 mod export;
+mod holdings;
 mod import;
+mod inventory;
 mod layout;
 mod listing;
 mod missing;

@@ -1,29 +1,23 @@
 //! `flotilla export prune`: deletes old exports.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use bytesize::ByteSize;
-use flotilla_storage::Digest;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::ObjectMeta;
 
-use super::layout::{BLOB, BLOCKS, DOCUMENTS, EXPORTS, INDEX, Index, PART};
+use super::holdings::Holdings;
+use super::layout::{EXPORTS, INDEX, Index, PART};
 use super::store::Archive;
 use crate::cli::output::{counted, say};
-use crate::oci::manifest_document::ManifestDocument;
 use crate::timestamp::now;
-
-/// How many manifests are read at a time.
-const READS: usize = 32;
 
 /// How old a blob must be to be deleted. A running export may rely on a newer one.
 const BLOB_AGE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 
 /// Delete old exports, and the blobs that only they need.
 ///
-/// Blobs are kept for at least seven days. Do not run this during an export.
+/// An incomplete export never takes the place of a complete one. Blobs are kept for at least seven days. Do not run this during an export.
 #[derive(Debug, clap::Args)]
 pub(super) struct Prune {
     /// A directory, or s3://BUCKET/PREFIX
@@ -34,6 +28,13 @@ pub(super) struct Prune {
     pub(super) keep: u32,
 }
 
+/// How many exports of the same repositories have been found, from the newest on.
+#[derive(Default)]
+struct Newer {
+    all: u32,
+    complete: u32,
+}
+
 impl Prune {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         let archive = Archive::open(&self.archive)?;
@@ -41,22 +42,33 @@ impl Prune {
         ensure!(!exports.is_empty(), "{archive} has no exports, so nothing was deleted");
         exports.sort_by(|one, other| other.location.cmp(&one.location));
         let present = archive.blobs().await?;
-        let (mut manifests, mut kept, mut old) = (HashMap::new(), HashMap::<_, u32>::new(), Vec::new());
-        let newest: Index = archive.get(INDEX).await?;
-        manifests.extend(newest.manifests.into_iter().map(|manifest| (manifest.digest, manifest.media_type)));
+        let mut holdings = Holdings::of(&archive, present.keys().copied().collect()).await?;
+        let mut used = holdings.used_by(&archive.get(INDEX).await?).await?;
+        let (mut parts, mut old) = (HashMap::<_, Newer>::new(), Vec::new());
+        let (mut spared, mut is_next_kept) = (0, false);
         for export in exports {
-            let mut index: Index = archive.get(export.location.as_ref()).await?;
+            let index: Index = archive.get(export.location.as_ref()).await?;
             // An export of some repositories does not take the place of one of all.
-            let kept = kept.entry(index.annotations.remove(PART)).or_default();
-            if *kept == self.keep {
+            let newer = parts.entry(index.annotations.get(PART).cloned()).or_default();
+            let is_recent = newer.all < self.keep;
+            newer.all += 1;
+            let is_kept = if index.is_elsewhere() {
+                // It belongs to the export that was written next.
+                is_recent || is_next_kept
+            } else if newer.complete < self.keep && holdings.shortfall(&index).await?.is_complete() {
+                newer.complete += 1;
+                spared += u32::from(!is_recent);
+                true
+            } else {
+                is_recent
+            };
+            is_next_kept = is_kept && !index.is_elsewhere();
+            if is_kept {
+                used.extend(holdings.used_by(&index).await?);
+            } else {
                 old.push(export);
-                continue;
             }
-            *kept += 1;
-            manifests.extend(index.manifests.into_iter().map(|manifest| (manifest.digest, manifest.media_type)));
         }
-        let of_manifest = |manifest: ManifestDocument| [manifest.blobs, manifest.either, manifest.mentions].concat();
-        let used = needed(&archive, manifests, &present, of_manifest).await?;
         for export in &old {
             archive.delete(&export.location).await?;
         }
@@ -71,29 +83,9 @@ impl Prune {
         archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
         let (exports, blobs) = (counted(old.len(), "export"), counted(blobs, "blob"));
         say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
+        if spared > 0 {
+            say(format_args!("Kept {}, because newer ones are incomplete.", counted(spared, "older export")));
+        }
         Ok(())
     }
-}
-
-/// These manifests, with their media types, and what `of_manifest` chooses from each. `present` is what the archive has.
-pub(super) async fn needed(
-    archive: &Archive,
-    manifests: HashMap<Digest, String>,
-    present: &HashMap<Digest, ObjectMeta>,
-    of_manifest: impl Fn(ManifestDocument) -> Vec<Digest>,
-) -> anyhow::Result<HashSet<Digest>> {
-    let mut needed: HashSet<Digest> = manifests.keys().copied().collect();
-    // After an export with --since, some manifests are elsewhere.
-    let here = manifests
-        .into_iter()
-        .filter(|(digest, kind)| present.contains_key(digest) && ![DOCUMENTS, BLOCKS, BLOB].contains(&kind.as_str()));
-    let read = |(digest, media_type): (Digest, String)| async move {
-        let manifest = ManifestDocument::parse(Some(&media_type), &archive.manifest(&digest).await?);
-        manifest.map_err(|reason| anyhow!("{archive}: the manifest {digest} is not valid: {reason}"))
-    };
-    let mut documents = stream::iter(here).map(read).buffer_unordered(READS);
-    while let Some(manifest) = documents.try_next().await? {
-        needed.extend(of_manifest(manifest));
-    }
-    Ok(needed)
 }

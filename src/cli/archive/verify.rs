@@ -1,14 +1,14 @@
 //! `flotilla export verify`: reads an archive to find damage before it is needed.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::process::ExitCode;
 
 use anyhow::anyhow;
 use flotilla_storage::{Digest, Hasher};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::layout::{ELSEWHERE, EXPORTS, INDEX, Index, PART};
-use super::prune::needed;
+use super::holdings::Holdings;
+use super::layout::{EXPORTS, INDEX, Index};
 use super::store::Archive;
 use crate::cli::output::{complain, counted, say};
 
@@ -55,25 +55,30 @@ impl Verify {
         }
 
         let exports = archive.list(EXPORTS).await?;
-        let (mut manifests, mut elsewhere) = (HashMap::new(), HashSet::new());
+        let mut holdings = Holdings::of(archive, blobs.into_keys().collect()).await?;
+        let (mut missing, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
         for path in exports.iter().map(|export| export.location.as_ref()).chain([INDEX]) {
             let index: Index = archive.get(path).await?;
-            match index.annotations.get(PART).is_some_and(|part| part == ELSEWHERE) {
-                true => elsewhere.extend(index.manifests.into_iter().map(|manifest| manifest.digest)),
-                false => {
-                    manifests.extend(index.manifests.into_iter().map(|manifest| (manifest.digest, manifest.media_type)))
-                }
+            if !index.is_elsewhere() {
+                let shortfall = holdings.shortfall(&index).await?;
+                missing.extend(shortfall.missing);
+                doubtful.extend(shortfall.doubtful);
             }
         }
-        let needed = needed(archive, manifests, &blobs, |manifest| manifest.blobs).await?;
-        let is_here =
-            |digest: &Digest| blobs.contains_key(digest) || damaged.contains(digest) || unreadable.contains(digest);
-        let missing: Vec<_> = needed.iter().filter(|digest| !is_here(digest) && !elsewhere.contains(*digest)).collect();
+        missing.retain(|digest| !damaged.contains(digest) && !unreadable.contains(digest));
         let (missing_count, damaged, unreadable) = (missing.len(), damaged.len(), unreadable.len());
         say(format_args!("Read {}; {damaged} damaged, {missing_count} missing.", counted(count, "blob")));
         missing.iter().take(NAMED_MAX).for_each(|digest| complain(format_args!("{archive} lacks {digest}")));
         if missing_count > 0 {
             complain(format_args!("{archive} is incomplete: export again, while the registry still has these images"));
+        }
+        if !doubtful.is_empty() {
+            complain(format_args!(
+                "warning: exports of releases before 0.13 lack blobs of {}. A cache only has the blobs that were pulled, but \
+                 these exports do not record which:",
+                counted(doubtful.len(), "image")
+            ));
+            doubtful.iter().take(NAMED_MAX).for_each(|(name, digest)| complain(format_args!("{name}@{digest}")));
         }
         if unreadable > 0 {
             let blobs = counted(unreadable, "blob");

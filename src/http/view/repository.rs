@@ -76,9 +76,14 @@ impl Repository {
         self.registry.body(digest)
     }
 
-    /// The blobs of a manifest that it holds, with their sizes in bytes.
-    pub(crate) fn blobs_of(&self, manifest: &ManifestRecord) -> Read<Vec<(Digest, u64)>> {
-        self.registry.blobs_of(&self.name, manifest)
+    /// The blobs of a manifest that it held at a revision, with their sizes in bytes.
+    pub(crate) fn blobs_at(&self, manifest: &ManifestRecord, revision: u64) -> Read<Vec<(Digest, u64)>> {
+        self.registry.blobs_at(&self.name, manifest, revision)
+    }
+
+    /// Whether a manifest came from an upstream.
+    pub(crate) fn is_fetched(&self, digest: &Digest) -> Read<bool> {
+        self.registry.is_fetched(&self.name, digest)
     }
 
     /// Up to `limit` tags after `after`.

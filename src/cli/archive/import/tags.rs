@@ -17,11 +17,15 @@ use crate::api::images::TagOfImage;
 use crate::api::tags::TagHistory;
 use crate::api::transaction::{Change, Transaction};
 use crate::cli::api::{self, Failure};
+use crate::cli::archive::inventory::ImageKey;
 use crate::cli::archive::layout::{Descriptor, Destination, EXPORTS, Index, PUSHED, REVISION};
 use crate::cli::archive::listing::list_images;
 use crate::cli::archive::store::Archive;
 use crate::cli::output::complain;
 use crate::http::DOCKER_CONTENT_DIGEST;
+use crate::oci::restore::Restore;
+
+const TRANSACTIONS: &str = "/api/v1/transactions";
 
 /// How many tags are changed together, in one log entry.
 const TOGETHER: usize = 500;
@@ -84,7 +88,7 @@ impl TagPut {
 }
 
 impl Import {
-    /// Changes the tags of complete images.
+    /// Changes the tags of complete images. If an export is restored, `fetched` has the manifests that came from an upstream.
     ///
     /// # Errors
     /// The registry here does not answer.
@@ -92,6 +96,7 @@ impl Import {
         &self,
         provider: &Provider,
         images: Vec<(Destination, Descriptor)>,
+        fetched: Option<HashSet<ImageKey>>,
     ) -> anyhow::Result<Changed> {
         let mut present = self.present_tags().await?;
         let (mut puts, mut changed, mut earlier) = (BTreeMap::<_, Vec<TagPut>>::new(), Changed::default(), None);
@@ -108,7 +113,10 @@ impl Import {
                 if self.keep_tags || reason.is_some() {
                     (put.digest, put.pushed) = (current.digest, current.pushed);
                 }
-                changed.conflicts.extend(reason);
+                // The tag has followed its upstream since the export.
+                let key = (repository.clone(), current.digest);
+                let has_followed = fetched.as_ref().is_some_and(|fetched| fetched.contains(&key));
+                changed.conflicts.extend(reason.filter(|_| !has_followed));
             }
             puts.entry(repository).or_default().push(put);
         }
@@ -131,7 +139,8 @@ impl Import {
                  keep_newest, check `flotilla retention plan`",
             );
         }
-        self.put_all(in_order, &mut changed).await?;
+        let cached = fetched.map(|fetched| fetched.into_iter().map(|(repository, _)| repository).collect());
+        self.put_all(in_order, cached, &mut changed).await?;
         Ok(changed)
     }
 
@@ -208,8 +217,14 @@ impl Import {
         Ok(earlier)
     }
 
-    /// Puts the tags of each repository in order. Different repositories share log entries.
-    async fn put_all(&self, puts: Vec<(RepositoryName, Vec<TagPut>)>, changed: &mut Changed) -> anyhow::Result<()> {
+    /// Puts the tags of each repository in order. Different repositories share log entries. If an export is restored, `cached`
+    /// has the repositories with images of an upstream.
+    async fn put_all(
+        &self,
+        puts: Vec<(RepositoryName, Vec<TagPut>)>,
+        cached: Option<HashSet<RepositoryName>>,
+        changed: &mut Changed,
+    ) -> anyhow::Result<()> {
         let again = puts.iter().flat_map(|(_, puts)| puts).filter(|put| put.is_again());
         let newest = again.filter_map(|put| put.present.as_ref()?.pushed).max();
         let pause = newest.map_or(Duration::ZERO, |newest| AGAIN.saturating_sub(newest.elapsed().unwrap_or_default()));
@@ -227,22 +242,28 @@ impl Import {
             if step.is_empty() {
                 return Ok(());
             }
-            for together in step.chunks(TOGETHER) {
-                if together.iter().any(|(_, put)| put.is_again()) {
-                    tokio::time::sleep(TICK).await;
+            let (fetched, pushed): (Vec<_>, Vec<_>) =
+                step.into_iter().partition(|(name, _)| cached.as_ref().is_some_and(|cached| cached.contains(*name)));
+            for (step, is_fetched) in [(pushed, false), (fetched, true)] {
+                let restore = Restore { is_fetched, is_partial: false };
+                let path = if cached.is_some() { restore.added_to(TRANSACTIONS) } else { TRANSACTIONS.to_owned() };
+                for together in step.chunks(TOGETHER) {
+                    if together.iter().any(|(_, put)| put.is_again()) {
+                        tokio::time::sleep(TICK).await;
+                    }
+                    self.put(&path, together, changed).await?;
                 }
-                self.put(together, changed).await?;
             }
         }
     }
 
     /// Puts tags in one log entry, or in several if some are refused.
-    async fn put(&self, puts: &[(&RepositoryName, &TagPut)], changed: &mut Changed) -> anyhow::Result<()> {
+    async fn put(&self, path: &str, puts: &[(&RepositoryName, &TagPut)], changed: &mut Changed) -> anyhow::Result<()> {
         let mut batches = vec![puts];
         while let Some(batch) = batches.pop() {
             let body = Transaction { changes: batch.iter().map(|(repository, put)| put.change(repository)).collect() };
             let refusal = api::patiently(async || {
-                let post = self.node.open(Method::POST, "/api/v1/transactions", |request| request.json(&body));
+                let post = self.node.open(Method::POST, path, |request| request.json(&body));
                 match api::succeeded(post.await.map_err(Failure::Temporary)?).await {
                     Ok(_) => Ok(None),
                     Err(Failure::Final(reason)) => Ok(Some(reason)),

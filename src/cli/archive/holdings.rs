@@ -1,0 +1,125 @@
+//! Compares what an archive holds with what its exports need.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use anyhow::Context as _;
+use flotilla_storage::Digest;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::inventory::{ImageKey, Inventory, Parts};
+use super::layout::{EXPORTS, Index, LOST};
+use super::store::Archive;
+
+/// How many manifests are read at a time.
+const READS: usize = 32;
+
+/// The blobs and manifests of an archive.
+pub(super) struct Holdings<'a> {
+    archive: &'a Archive,
+    present: HashSet<Digest>,
+    elsewhere: HashSet<Digest>,
+    /// The manifests that have been read. Exports share most of them.
+    manifests: HashMap<Digest, Parts>,
+}
+
+/// What an archive lacks for one export.
+#[derive(Default)]
+pub(super) struct Shortfall {
+    pub(super) missing: BTreeSet<Digest>,
+    /// Images that lack blobs which the registry probably never had.
+    pub(super) doubtful: BTreeSet<ImageKey>,
+    /// Whether the registry had lost something.
+    had_losses: bool,
+}
+
+impl Shortfall {
+    /// Whether all images of the export can be restored.
+    pub(super) fn is_complete(&self) -> bool {
+        self.missing.is_empty() && !self.had_losses
+    }
+}
+
+impl<'a> Holdings<'a> {
+    /// `present` is what can be read from the archive.
+    ///
+    /// # Errors
+    /// The index of an export cannot be read.
+    pub(super) async fn of(archive: &'a Archive, present: HashSet<Digest>) -> anyhow::Result<Self> {
+        Ok(Self { archive, present, elsewhere: elsewhere(archive).await?, manifests: HashMap::new() })
+    }
+
+    /// Everything that an export names.
+    ///
+    /// # Errors
+    /// A manifest cannot be read.
+    pub(super) async fn used_by(&mut self, index: &Index) -> anyhow::Result<HashSet<Digest>> {
+        self.read(index).await?;
+        let mut used: HashSet<Digest> = index.manifests.iter().map(|entry| entry.digest).collect();
+        for parts in index.manifests.iter().filter_map(|entry| self.manifests.get(&entry.digest)) {
+            used.extend(parts.required().chain(parts.document.mentions.iter().copied()));
+        }
+        Ok(used)
+    }
+
+    /// What an export needs that the archive lacks.
+    ///
+    /// # Errors
+    /// A manifest cannot be read.
+    pub(super) async fn shortfall(&mut self, index: &Index) -> anyhow::Result<Shortfall> {
+        self.read(index).await?;
+        let inventory = Inventory::of(self.archive, index).await;
+        let has = |digest: &Digest| self.present.contains(digest) || self.elsewhere.contains(digest);
+        let had_losses = index.annotations.get(LOST).is_some_and(|count| count != "0");
+        let mut found = Shortfall { had_losses, ..Shortfall::default() };
+        let lost = index.lost_manifests().map(|(_, digest)| digest);
+        found
+            .missing
+            .extend(index.manifests.iter().map(|entry| entry.digest).chain(lost).filter(|digest| !has(digest)));
+        for entry in &index.manifests {
+            let Some(parts) = self.manifests.get(&entry.digest) else { continue };
+            let Some(repository) = entry.repository() else {
+                // Other tools may leave out platforms.
+                found.missing.extend(parts.document.blobs.iter().filter(|digest| !has(digest)));
+                continue;
+            };
+            let key = (repository, entry.digest);
+            let absent = inventory.absent(&key, parts, has);
+            found.missing.extend(parts.required().filter(|digest| !has(digest) && !absent.contains(digest)));
+            found.doubtful.extend(inventory.is_doubtful(parts, &absent).then_some(key));
+        }
+        Ok(found)
+    }
+
+    /// Reads the manifests of an export, as far as they are here.
+    async fn read(&mut self, index: &Index) -> anyhow::Result<()> {
+        let archive = self.archive;
+        let unread = index.manifests.iter().filter(|entry| {
+            entry.is_manifest() && self.present.contains(&entry.digest) && !self.manifests.contains_key(&entry.digest)
+        });
+        let unread: HashMap<Digest, &str> = unread.map(|entry| (entry.digest, entry.media_type.as_str())).collect();
+        let reads = stream::iter(unread).map(|(digest, media_type)| async move {
+            let parts = Parts::parse(&digest, Some(media_type), &archive.manifest(&digest).await?);
+            anyhow::Ok((digest, parts.with_context(|| archive.to_string())?))
+        });
+        let mut reads = reads.buffer_unordered(READS);
+        while let Some((digest, parts)) = reads.try_next().await? {
+            self.manifests.insert(digest, parts);
+        }
+        Ok(())
+    }
+}
+
+/// What exports with `--since` have left out, because the site has it.
+///
+/// # Errors
+/// The index of an export cannot be read.
+pub(super) async fn elsewhere(archive: &Archive) -> anyhow::Result<HashSet<Digest>> {
+    let mut elsewhere = HashSet::new();
+    for export in archive.list(EXPORTS).await? {
+        let index: Index = archive.get(export.location.as_ref()).await?;
+        if index.is_elsewhere() {
+            elsewhere.extend(index.manifests.into_iter().map(|entry| entry.digest));
+        }
+    }
+    Ok(elsewhere)
+}

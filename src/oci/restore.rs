@@ -1,0 +1,38 @@
+//! Requests of `flotilla import` that put back what an export recorded, even where no client could push it.
+
+use actix_web::HttpRequest;
+
+use crate::documents::access::Permission;
+use crate::http::error::HttpError;
+use crate::http::request::{client, query};
+
+/// An administrator's request with `?restore=true`. It may write to the repository of an upstream.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Restore {
+    /// `fetched=true`: it came from an upstream, so it may be evicted.
+    pub(crate) is_fetched: bool,
+    /// `partial=true`: the exported repository did not hold everything that the manifest names.
+    pub(crate) is_partial: bool,
+}
+
+impl Restore {
+    /// `None` for an ordinary push. That includes the imports of other users, who may import whatever they may push.
+    ///
+    /// # Errors
+    /// 500 if the client was not identified.
+    pub(crate) fn of(request: &HttpRequest) -> Result<Option<Self>, HttpError> {
+        let is_set = |name| query(request, name).is_some_and(|value| value == "true");
+        if !is_set("restore") || !client(request)?.may(Permission::Admin, None) {
+            return Ok(None);
+        }
+        Ok(Some(Self { is_fetched: is_set("fetched"), is_partial: is_set("partial") }))
+    }
+
+    /// A path with the parameters of this request.
+    pub(crate) fn added_to(self, path: &str) -> String {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let fetched = if self.is_fetched { "&fetched=true" } else { "" };
+        let partial = if self.is_partial { "&partial=true" } else { "" };
+        format!("{path}{separator}restore=true{fetched}{partial}")
+    }
+}
