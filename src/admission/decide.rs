@@ -200,7 +200,7 @@ pub(crate) struct Known {
     pub(super) repository: Option<RepositoryName>,
     /// The digest in the reference, or else the one that its tag points at.
     pub(super) digest: Option<Digest>,
-    /// The tag that approvals and denials consider: with a digest, only if it has ever pointed at this digest.
+    /// The tag that approvals consider: with a digest, only if it has ever pointed at this digest.
     proven_tag: Option<Tag>,
     /// Whether the reference contains the digest, or will contain it after pinning.
     is_pinned: bool,
@@ -215,7 +215,7 @@ impl Known {
     pub(super) fn demands<'a>(&self, policies: impl IntoIterator<Item = &'a Policy>) -> BTreeSet<&'a Demand> {
         let rules = policies.into_iter().flat_map(|policy| &policy.rules);
         rules
-            .filter(|rule| !rule.demands().is_empty() && objectionable(rule, self))
+            .filter(|rule| !rule.demands().is_empty() && objectionable(rule, self, self.reference.tag.as_ref()))
             .flat_map(CompiledRule::demands)
             .collect()
     }
@@ -245,10 +245,12 @@ pub(crate) fn decide_pod(
         text: text.to_owned(),
     };
     let mut subject = Subject { namespace: namespace.to_owned(), is_template: false, now_ms, images: vec![image] };
-    let (mut pins, _) = pin(facts, policies, &subject)?;
+    let (mut pins, as_written) = pin(facts, policies, &subject)?;
     let text = pins.pop().map_or_else(|| text.to_owned(), |(_, pinned)| pinned);
     subject.images.iter_mut().for_each(|image| image.text.clone_from(&text));
-    Ok((decide(facts, policies, &subject)?, text))
+    let mut decision = decide(facts, policies, &subject)?;
+    decision.findings.extend(as_written.findings);
+    Ok((decision, text))
 }
 
 /// Whether a policy pins the images in pods or in templates, as given by `wanted`.
@@ -257,7 +259,8 @@ fn is_pinned(policies: &[Policy], subject: &Subject, wanted: Pin) -> bool {
     policies.iter().any(|policy| pins(policy) && policy.selects(&subject.namespace))
 }
 
-/// Returns the images to pin, each with its new text, and the objections to them as they are written now.
+/// Returns the images to pin, each with its new text, and the objections to them as they are written now. These have to
+/// be reported now, because the new text no longer shows that a tag was used.
 pub(crate) fn pin(
     facts: &dyn Facts,
     policies: &[Policy],
@@ -265,7 +268,8 @@ pub(crate) fn pin(
 ) -> Result<(Vec<(Image, String)>, Decision), StorageError> {
     let mut decision = judge(facts, policies, subject, true)?;
     let pins = is_pinned(policies, subject, if subject.is_template { Pin::Templates } else { Pin::Pods });
-    // A template is only pinned if its pods would be allowed. Otherwise, moving the tag to a fix would not help them.
+    // A template is only pinned if its pods would be allowed. With a digest, the pods would no longer show that a
+    // denied tag was used.
     let as_pods = match subject.is_template && pins {
         true => judge(facts, policies, &Subject { is_template: false, ..subject.clone() }, true)?.findings,
         false => decision.findings.clone(),
@@ -468,13 +472,15 @@ fn objections<'a>(
     };
     let mut found = Vec::new();
     let mut is_approved = false;
+    let denied_tag = deniable_tag(policies, known);
     for (policy, rule) in policies.iter().flat_map(|policy| policy.rules.iter().map(move |rule| (*policy, rule))) {
         let mut object = |reason| found.push(Objection { policy, rule: Some(rule.name.as_str()), reason });
         match &rule.verb {
-            CompiledVerb::Deny if objectionable(rule, known) => object(Reason::Denied),
-            CompiledVerb::Approve => is_approved |= approved(rule, known),
+            CompiledVerb::Deny if objectionable(rule, known, denied_tag) => object(Reason::Denied),
+            CompiledVerb::Approve => is_approved |= approved(rule, known, known.proven_tag.as_ref()),
+            // A tag brings its requirements even without a proof, which images of other registries often lack.
             CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms, demands }
-                if objectionable(rule, known) =>
+                if objectionable(rule, known, known.reference.tag.as_ref()) =>
             {
                 let is_immutable = || {
                     let tag = known.repository.as_ref().zip(known.reference.tag.as_ref());
@@ -510,31 +516,40 @@ fn objections<'a>(
     found
 }
 
-/// Whether a rule applies to an image.
-pub(super) fn applies(rule: &CompiledRule, known: &Known) -> bool {
+/// Whether a rule of these policies applies to an image.
+pub(super) fn applies(policies: &[&Policy], rule: &CompiledRule, known: &Known) -> bool {
     match rule.verb {
-        CompiledVerb::Approve => approved(rule, known),
-        CompiledVerb::Deny | CompiledVerb::Require { .. } => objectionable(rule, known),
+        CompiledVerb::Approve => approved(rule, known, known.proven_tag.as_ref()),
+        CompiledVerb::Deny => objectionable(rule, known, deniable_tag(policies, known)),
+        CompiledVerb::Require { .. } => objectionable(rule, known, known.reference.tag.as_ref()),
     }
 }
 
-/// Whether a denial or a requirement applies to an image, under any of its names.
-fn objectionable(rule: &CompiledRule, known: &Known) -> bool {
+/// The tag that denials consider. Before a digest it is only a label, unless the image owes its approval to it: what a
+/// tag approves, that tag must also be able to deny.
+fn deniable_tag<'a>(policies: &[&Policy], known: &'a Known) -> Option<&'a Tag> {
+    let needs_tag = || {
+        let mut rules = policies.iter().flat_map(|policy| &policy.rules);
+        policies.iter().any(|policy| policy.default == Otherwise::Deny)
+            && !rules.any(|rule| matches!(rule.verb, CompiledVerb::Approve) && approved(rule, known, None))
+    };
+    known.proven_tag.as_ref().filter(|_| known.reference.digest.is_none() || needs_tag())
+}
+
+/// Whether a denial or a requirement applies to an image with this tag, under any of its names.
+fn objectionable(rule: &CompiledRule, known: &Known, tag: Option<&Tag>) -> bool {
     let is_named = |pattern: &Pattern| known.names().any(|name| pattern.matches_name(name));
-    // Both consider every tag that an approval does. An image that claims a tag must meet its requirements even without a proof,
-    // which is often missing for images of other registries.
-    let tag = if matches!(rule.verb, CompiledVerb::Deny) { &known.proven_tag } else { &known.reference.tag };
     // The digest that the tag points at counts, too, because it is what would run.
-    let is_about = |pattern: &Pattern| matches(pattern, tag.as_ref(), known.digest.as_ref());
+    let is_about = |pattern: &Pattern| matches(pattern, tag, known.digest.as_ref());
     rule.images.iter().any(|pattern| is_about(pattern) && is_named(pattern))
 }
 
-/// Whether an approval applies to an image. Only the name in the reference counts, because the same image under another
-/// name may come from another registry.
-fn approved(rule: &CompiledRule, known: &Known) -> bool {
+/// Whether an approval applies to an image with this tag. Only the name in the reference counts, because the same image
+/// under another name may come from another registry.
+fn approved(rule: &CompiledRule, known: &Known, tag: Option<&Tag>) -> bool {
     // The tag may move before the image is pulled, so the digest only counts if it is part of the reference.
     let digest = known.digest.as_ref().filter(|_| known.is_pinned);
-    let is_about = |pattern: &Pattern| matches(pattern, known.proven_tag.as_ref(), digest);
+    let is_about = |pattern: &Pattern| matches(pattern, tag, digest);
     rule.images.iter().any(|pattern| is_about(pattern) && pattern.matches_name(&known.name))
 }
 

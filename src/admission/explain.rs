@@ -132,6 +132,10 @@ fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, namespace: &str, text: &str)
         decision.findings.iter().partition(|finding| matches!(finding.reason, Reason::Blocked(_)));
     let known = known(facts, text, false)?;
     let selected = || policies.iter().filter(|policy| policy.selects(namespace));
+    let beside = |policy: &Policy| {
+        let name = policy.name.clone();
+        selected().filter(move |other| other.mode == Mode::Enforce || other.name == name)
+    };
     let explain_policy = |policy: &Policy| PolicyExplanation {
         name: policy.name.to_string(),
         revision: policy.revision,
@@ -142,7 +146,7 @@ fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, namespace: &str, text: &str)
                 CompiledVerb::Approve => "approve",
                 CompiledVerb::Require { .. } => "require",
             };
-            let matches = known.as_ref().is_ok_and(|known| applies(rule, known));
+            let matches = known.as_ref().is_ok_and(|known| applies(&Vec::from_iter(beside(policy)), rule, known));
             RuleExplanation { name: rule.name.to_string(), verb: verb.to_owned(), matches }
         })),
         findings: Vec::from_iter(findings.iter().filter(|finding| finding.policy == policy.name.as_str()).map(

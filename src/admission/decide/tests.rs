@@ -105,6 +105,22 @@ fn a_tag_without_a_proof_brings_its_requirements_but_not_its_denials() {
     assert_eq!(["{require: {signed: [release]}}", "deny"].map(is_allowed), [false, true]);
 }
 
+#[test]
+fn a_denied_tag_is_only_a_label_before_a_digest_that_may_run_without_it() {
+    let rule = |pattern: &str, verb: &str| format!("- images: ['{pattern}']\n  verb: {verb}\n");
+    let is_allowed = |default: &str, approved: &str| {
+        let rules = vec![rule(approved, "approve"), rule("**:v1", "deny")];
+        let policies = policies(&[(format!("mode: enforce\ndefault: {default}\n"), rules)]);
+        let image = format!(
+            "reg.example/app:v1@{}",
+            facts().tag(&"app".parse().unwrap(), &"v1".parse().unwrap()).unwrap().unwrap()
+        );
+        verdict(&policies, &subject(vec![image], false)).0
+    };
+    assert!(is_allowed("approve", "**:v*") && is_allowed("deny", "reg.example/**"));
+    assert!(!is_allowed("deny", "**:v*"));
+}
+
 fn images() -> impl Strategy<Value = Vec<String>> {
     let (a, b) = (digest('a'), digest('b'));
     let texts = [
