@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use actix_web::web;
 use anyhow::Context as _;
-use flotilla_raft::{Consensus, Levels, NodeId, NodeRecord, Options, StartError, Task};
+use flotilla_raft::{Consensus, Levels, NodeId, NodeRecord, Options, StartError, Task, WholeState as _};
 use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file, reserve, self_test};
 use tokio::signal::unix::{SignalKind, signal};
 use uuid::Uuid;

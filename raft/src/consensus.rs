@@ -141,6 +141,19 @@ struct Queues {
     proposals: Forwarding,
 }
 
+/// Reads the state without regard to any client's permissions. It is a trait so that code which answers clients cannot do
+/// that by accident: it does not import it.
+pub trait WholeState {
+    /// The applied state of this node.
+    fn registry(&self) -> &Registry;
+}
+
+impl WholeState for Consensus {
+    fn registry(&self) -> &Registry {
+        &self.inner.registry
+    }
+}
+
 impl Consensus {
     /// Opens the log and the state, replays the committed entries and takes part in the Raft group if this node is a
     /// member of one. `dialer` connects to the other nodes.
@@ -265,11 +278,6 @@ impl Consensus {
     /// This node's name and addresses.
     pub fn record(&self) -> &NodeRecord {
         &self.inner.options.record
-    }
-
-    /// The applied state of this node.
-    pub fn registry(&self) -> &Registry {
-        &self.inner.registry
     }
 
     /// The last log index that this node has applied.

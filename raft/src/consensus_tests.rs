@@ -7,6 +7,7 @@ use std::time::Duration;
 use flotilla_storage::{Log as _, StorageError};
 use uuid::Uuid;
 
+use crate::WholeState as _;
 use crate::actor;
 use crate::command::{Body, Command, ManifestPut};
 use crate::consensus::{Consensus, Options, StartError};

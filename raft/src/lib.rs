@@ -45,7 +45,7 @@ pub use command::{
 };
 pub use consensus::{
     AppliedBlob, BlobCounts, Consensus, Options, ProposeError, RaftStatus, ReadError, Removal, RemoveError, Search,
-    ServeError, StartError, Stopped, replaced_by,
+    ServeError, StartError, Stopped, WholeState, replaced_by,
 };
 pub use level::{BLOCK_ROOM_LEVEL, Levels};
 pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};

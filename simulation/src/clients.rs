@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft::{
-    Body, Changed, Command, Condition, Consensus, ManifestPut, Place, ProposeError, RepositoryName, Tag, actor,
+    Body, Changed, Command, Condition, Consensus, ManifestPut, Place, ProposeError, RepositoryName, Tag,
+    WholeState as _, actor,
 };
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use rand::Rng;

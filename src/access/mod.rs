@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_raft::{Consensus, RepositoryName};
+use flotilla_raft::{Consensus, RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actix_web::web;
 use bytes::Bytes;
-use flotilla_raft::{Consensus, RepositoryName, Tag};
+use flotilla_raft::{Consensus, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::Digest;
 use futures::future::join_all;
 use parking_lot::Mutex;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_raft::WholeState as _;
+
 use super::Admission;
 use super::decide::{Effect, decide_pod};
 use super::lookups::Lookups;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use flotilla_raft::WholeState as _;
 use flotilla_storage::StorageError;
 use tokio::time::timeout;
 

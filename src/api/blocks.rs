@@ -17,6 +17,7 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::{header, query};
 use crate::http::revision::at_revision;
+use crate::http::view::View;
 use crate::kubernetes::survey::{Survey, WebhookReach};
 use crate::node::Node;
 use crate::oci::extract::Reference;
@@ -70,9 +71,12 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
     super::require_level(&node, BLOCKS_LEVEL).await?;
     node.consensus.read_barrier().await?;
     let rules = node.admission.image_rules().await?;
+    let registry = View::of(&request)?.everything()?;
     let (mut plan, is_cached) = match &target {
-        BlockTarget::Image(image) => plan_image(&node, &rules, bare(&text), image, header(&request, "host")).await?,
-        BlockTarget::Digest(digest) => (plan_digest(&node, *digest).await?, node.fetcher.has_upstreams()),
+        BlockTarget::Image(image) => {
+            plan_image(&node, registry, &rules, bare(&text), image, header(&request, "host")).await?
+        }
+        BlockTarget::Digest(digest) => (plan_digest(&node, registry, *digest).await?, node.fetcher.has_upstreams()),
     };
     let survey = node.running.survey().await;
     plan.used_by = survey.as_ref().map_or(Vec::new(), |survey| plan.users(survey, &target, &rules));
@@ -84,13 +88,14 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
 /// The plan for an image that was written as `text`, without what Kubernetes knows. Also returns whether it has an upstream.
 async fn plan_image(
     node: &Node,
+    registry: Registry,
     rules: &ImageRules,
     text: &str,
     image: &ImageReference,
     host: Option<&str>,
 ) -> Result<(BlockPlan, bool), HttpError> {
     let reference = Reference::of(image).ok_or_else(HttpError::internal)?;
-    let own = own_repository(node.consensus.registry(), text, image, host)?;
+    let own = own_repository(&registry, text, image, host)?;
     let is_short = own.is_some() && !has_registry(text);
     let name = if is_short { text.to_owned() } else { image.to_string() };
     let repository = own.or_else(|| rules.repository_of(&image.registry, &image.repository));
@@ -109,7 +114,7 @@ async fn plan_image(
         }
     }
     let tag = repository.clone().zip(image.tag.clone().filter(|_| image.digest.is_none()));
-    let mut plan = plan_stored(node, name, digests, tag).await?;
+    let mut plan = plan_stored(node, registry, name, digests, tag).await?;
     if plan.digests.is_empty() && repository.is_none() {
         incomplete = Some(format!(
             "{} is neither an upstream nor in registry_names, so no pull is stopped, and only pods with exactly this name are \
@@ -130,12 +135,11 @@ async fn plan_image(
 }
 
 /// The plan for a digest without a name, which does not say which upstream to ask.
-async fn plan_digest(node: &Node, digest: Digest) -> Result<BlockPlan, HttpError> {
-    let mut plan = plan_stored(node, digest.to_string(), [digest].into(), None).await?;
+async fn plan_digest(node: &Node, registry: Registry, digest: Digest) -> Result<BlockPlan, HttpError> {
+    let mut plan = plan_stored(node, registry.clone(), digest.to_string(), [digest].into(), None).await?;
     if !plan.places.is_empty() {
         return Ok(plan);
     }
-    let registry = node.consensus.registry().clone();
     if blocking_http(move || registry.blob_exists(&digest)).await? {
         plan.incomplete = Some(
             "this is the digest of a layer or the ID of an image, and only manifests are blocked. Block the image by its tag"
@@ -150,11 +154,11 @@ async fn plan_digest(node: &Node, digest: Digest) -> Result<BlockPlan, HttpError
 /// their platforms.
 async fn plan_stored(
     node: &Node,
+    registry: Registry,
     name: String,
     mut digests: BTreeSet<Digest>,
     tag: Option<(RepositoryName, Tag)>,
 ) -> Result<BlockPlan, HttpError> {
-    let registry = node.consensus.registry().clone();
     let documents = node.documents.clone();
     blocking_http(move || {
         let blocks = documents.blocks(&registry).map_err(|error| HttpError::unavailable(error.to_string()))?;

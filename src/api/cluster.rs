@@ -1,6 +1,7 @@
 //! The state of the cluster, and upgrades to a new release.
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
+use flotilla_raft::WholeState as _;
 use flotilla_storage::StorageError;
 use utoipa_actix_web::service_config::ServiceConfig;
 

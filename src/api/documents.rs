@@ -4,7 +4,9 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{BLOCK_ROOM_LEVEL, Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry};
+use flotilla_raft::{
+    BLOCK_ROOM_LEVEL, Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry, WholeState as _,
+};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -4,7 +4,7 @@
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentCondition, DocumentName};
+use flotilla_raft::{DocumentCondition, DocumentName, WholeState as _};
 use flotilla_storage::StorageError;
 use serde_json::{Map, Value, json};
 use utoipa_actix_web::service_config::ServiceConfig;

@@ -1,6 +1,7 @@
 //! `GET /metrics`, in the OpenMetrics text form. Names are permanent: add, never reuse.
 
 use actix_web::{HttpResponse, get, web};
+use flotilla_raft::WholeState as _;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Command, Refusal, RepositoryName};
+use flotilla_raft::{Command, Refusal, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 

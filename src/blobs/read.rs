@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use flotilla_raft::Member;
+use flotilla_raft::{Member, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt, stream};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use flotilla_raft::{Consensus, DocumentCondition, Task};
+use flotilla_raft::{Consensus, DocumentCondition, Task, WholeState as _};
 use uuid::Uuid;
 
 use super::Document;

@@ -6,7 +6,7 @@ pub(crate) mod subscribers;
 
 use std::time::Duration;
 
-use flotilla_raft::{Consensus, Place, Task, Tasks};
+use flotilla_raft::{Consensus, Place, Task, Tasks, WholeState as _};
 use flotilla_storage::StorageError;
 use tokio_util::sync::CancellationToken;
 

@@ -1,7 +1,7 @@
 //! Problems in the replicated state, which all nodes see alike.
 
 use bytesize::ByteSize;
-use flotilla_raft::{BLOCK_ROOM_LEVEL, BLOCKS_MAX, DOCUMENTS_MAX};
+use flotilla_raft::{BLOCK_ROOM_LEVEL, BLOCKS_MAX, DOCUMENTS_MAX, WholeState as _};
 use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;

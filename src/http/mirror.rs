@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use flotilla_raft::{Consensus, RepositoryName};
+use flotilla_raft::{Consensus, RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use reqwest::Url;

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{Consensus, Task};
+use flotilla_raft::{Consensus, Task, WholeState as _};
 
 use super::Installation;
 use super::events::{ClusterView, Notice, Watch};

@@ -2,6 +2,7 @@
 
 use actix_web::http::StatusCode;
 use bytes::Bytes;
+use flotilla_raft::WholeState as _;
 use flotilla_storage::{Digest, StorageError};
 
 use super::Oci;

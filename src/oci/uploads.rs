@@ -198,8 +198,8 @@ async fn repeated(
 ) -> Result<HttpResponse, HttpError> {
     let digest = closing_digest(request)?;
     uploads.blobs().consensus().read_barrier().await?;
-    let link = uploads.blobs().consensus().registry().link(repository, &digest)?.ok_or(otherwise)?;
-    Ok(created(repository, &digest, link.revision))
+    let revision = uploads.finished_at(repository, &digest)?.ok_or(otherwise)?;
+    Ok(created(repository, &digest, revision))
 }
 
 /// The `digest` parameter. Two of them are always refused: they contradict each other, or the client made a mistake

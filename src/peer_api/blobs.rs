@@ -5,6 +5,7 @@ use std::ops::Range;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_RANGE, RANGE};
 use actix_web::{HttpRequest, HttpResponse, body, web};
+use flotilla_raft::WholeState as _;
 use flotilla_storage::{Digest, SealError, StorageError};
 use serde::Deserialize;
 use uuid::Uuid;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{Registry, RepositoryName};
+use flotilla_raft::{Registry, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 
 use super::Running;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{AppliedBlob, Collected, Command, Outcome, ProposeError, RepositoryName, Task};
+use flotilla_raft::{AppliedBlob, Collected, Command, Outcome, ProposeError, RepositoryName, Task, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, MissedTickBehavior};

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use flotilla_raft::BlobCounts;
+use flotilla_raft::{BlobCounts, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};

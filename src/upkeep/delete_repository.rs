@@ -1,6 +1,6 @@
 //! Deletes whole repositories, which takes several log entries. If the node that began fails, the leader continues.
 
-use flotilla_raft::{Answer, Command, Outcome, ProposeError, Refusal, RepositoryName};
+use flotilla_raft::{Answer, Command, Outcome, ProposeError, Refusal, RepositoryName, WholeState as _};
 use uuid::Uuid;
 
 use super::{CollectError, Upkeep};

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use flotilla_raft::{Registry, RepositoryName, Tag};
+use flotilla_raft::{Registry, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 
 use super::{CollectError, Upkeep};

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Command, Consensus, Pulled, RepositoryName};
+use flotilla_raft::{Command, Consensus, Pulled, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 use uuid::Uuid;

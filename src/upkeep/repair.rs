@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
-use flotilla_raft::{AppliedBlob, Task};
+use flotilla_raft::{AppliedBlob, Task, WholeState as _};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::StreamExt;
 use tokio::sync::broadcast::Receiver;

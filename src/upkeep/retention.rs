@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_raft::{
-    Command, Condition, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, actor,
+    Command, Condition, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, WholeState as _,
+    actor,
 };
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use flotilla_raft::Task;
+use flotilla_raft::{Task, WholeState as _};
 use flotilla_storage::{Algorithm, BlobFile, BlobStore, Digest, Hasher, StorageError, Summing, durable_file};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::ConstCounter;

@@ -2,7 +2,7 @@
 //! other way round (invariant I3).
 
 use bytes::Bytes;
-use flotilla_raft::{Answer, Body, Command, ProposeError, Refusal, actor};
+use flotilla_raft::{Answer, Body, Command, ProposeError, Refusal, WholeState as _, actor};
 use flotilla_storage::{Digest, SealError, StorageError};
 
 use super::session::{SessionContent, Turn, UploadError};

@@ -8,6 +8,9 @@ pub(crate) mod upload_id;
 
 use std::sync::Arc;
 
+use flotilla_raft::{RepositoryName, WholeState as _};
+use flotilla_storage::{Digest, StorageError};
+
 use crate::blobs::Blobs;
 use sessions::Sessions;
 
@@ -25,6 +28,19 @@ impl Uploads {
     /// Starts without sessions.
     pub(crate) fn new(blobs: Blobs) -> Self {
         Self { blobs, sessions: Arc::default() }
+    }
+
+    /// The revision at which a repository got a blob. An upload may have been forwarded by another node, which has checked
+    /// the permission, so there is no client's view to ask.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn finished_at(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<u64>, StorageError> {
+        Ok(self.blobs().consensus().registry().link(repository, digest)?.map(|link| link.revision))
     }
 
     /// The blobs, which include finished uploads.

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla_raft::RepositoryName;
+use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::Digest;
 use quick_cache::sync::Cache;
 use serde_json::Value;

@@ -6,7 +6,7 @@ use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Answer, Command, Outcome, RepositoryName, actor};
+use flotilla_raft::{Answer, Command, Outcome, RepositoryName, WholeState as _, actor};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 

@@ -5,7 +5,7 @@ use std::time::{Instant, SystemTime};
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError as _};
-use flotilla_raft::{Condition, ManifestRecord, RepositoryName, Tag, actor};
+use flotilla_raft::{Condition, ManifestRecord, RepositoryName, Tag, WholeState as _, actor};
 use flotilla_storage::{Algorithm, Digest};
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use flotilla_raft::{Consensus, Member, RepositoryName};
+use flotilla_raft::{Consensus, Member, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use quick_cache::sync::Cache;
 

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use flotilla_raft::{Registry, RepositoryName, Tag};
+use flotilla_raft::{Registry, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use serde_json::Value;
 

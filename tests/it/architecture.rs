@@ -143,6 +143,20 @@ fn modules_form_no_circle() -> Result<()> {
     Ok(())
 }
 
+/// Invariant I35. Without the trait, a handler that reads repositories past the client's view does not compile.
+#[test]
+fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
+    // These read documents, totals and rows that belong to no repository. Only the status for auditors names repositories.
+    let accepted = ["api/cluster", "api/documents", "api/former", "api/metrics", "oci/shared_rows"];
+    let modules = modules("src")?;
+    let names = modules.iter().filter(|(_, code)| code.contains("WholeState")).map(|(module, _)| module.join("/"));
+    let is_handler =
+        |name: &String| ["api", "oci", "pages", "ports", "upstream/pull"].iter().any(|it| name.starts_with(it));
+    let found: Vec<_> = names.filter(is_handler).collect();
+    ensure!(found == accepted, "read repositories through src/http/view instead: {found:?}");
+    Ok(())
+}
+
 #[test]
 fn a_circle_inside_a_folder_is_found() {
     let file = |name: &str, code: &str| (vec!["oci".to_owned(), name.to_owned()], code.to_owned());

@@ -99,7 +99,7 @@ impl Consensus {
     /// an id even if the node that created it fails before that.
     pub async fn name_cluster(&self) {
         loop {
-            match self.registry().cluster_id() {
+            match self.inner.registry.cluster_id() {
                 Ok(Some(cluster_id)) => return tracing::info!(%cluster_id, "this node belongs to a cluster"),
                 Ok(None) if self.leader() == Some(self.node_id()) => {
                     if let Err(problem) = self.propose_id().await {

@@ -1,6 +1,6 @@
 //! Ends all faults, and waits until the cluster is whole again.
 
-use flotilla_raft::{Command, Consensus};
+use flotilla_raft::{Command, Consensus, WholeState as _};
 use uuid::Uuid;
 
 use super::faults::set_hardware;

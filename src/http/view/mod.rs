@@ -9,7 +9,7 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Change, Place, Registry, RepositoryName, RepositorySize};
+use flotilla_raft::{Change, Place, Registry, RepositoryName, RepositorySize, WholeState as _};
 use flotilla_storage::StorageError;
 
 use super::error::{Code, HttpError};

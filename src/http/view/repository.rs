@@ -8,6 +8,7 @@ use actix_web::HttpRequest;
 use bytes::Bytes;
 use flotilla_raft::{
     FormerManifest, LinkRecord, ManifestRecord, Referrer, Registry, RepositoryName, Tag, TagRecord, TagVersion,
+    WholeState as _,
 };
 use flotilla_storage::{Digest, StorageError};
 

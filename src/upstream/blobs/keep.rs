@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
-use flotilla_raft::{Answer, Body, Command, Member, Refusal};
+use flotilla_raft::{Answer, Body, Command, Member, Refusal, WholeState as _};
 use flotilla_storage::{SealError, StorageError};
 use uuid::Uuid;
 

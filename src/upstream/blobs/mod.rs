@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
+use flotilla_raft::WholeState as _;
 use flotilla_raft::actor;
 use flotilla_storage::{Digest, StorageError};
 use tokio::sync::watch;
