@@ -313,7 +313,7 @@ spec:
         - name: flotilla
           # `kubectl describe pod` shows why a node did not start.
           terminationMessagePolicy: FallbackToLogsOnError
-          image: flotilla:0.12.0
+          image: flotilla:0.13.0
           args: [serve]
           envFrom:
             - configMapRef:
