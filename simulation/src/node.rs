@@ -45,6 +45,8 @@ pub(crate) async fn run(host: Arc<Host>, options: Options, initial: usize, contr
 }
 
 async fn serve(host: Arc<Host>, consensus: Consensus, initial: usize) {
+    // There are no blobs to compare with the first layout.
+    consensus.set_blob_counts(BlobCounts::default());
     consensus.recognised().await;
     join_or_found(&host, &consensus, initial).await;
     consensus.name_cluster().await;
