@@ -1,7 +1,7 @@
 //! Deletes tags that the retention rules do not keep. Their manifests become untagged, and are collected like all others.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use flotilla_raft::{
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
+use super::companions::TagRole;
 use super::in_use::InUse;
 use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
@@ -250,31 +251,31 @@ impl Upkeep {
         in_use: &InUse,
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        // The oldest of the newest tags is on top.
-        let mut newest = BinaryHeap::new();
-        let mut has_images = false;
+        let role = |tag: &ExpiredTag| self.role_of(repository, &tag.tag, &tag.digest, in_use);
+        // For each role, the oldest of the newest tags is on top.
+        let mut newest = BTreeMap::<TagRole, BinaryHeap<_>>::new();
         self.each_tag(repository, |tag| {
-            if tag.tag.companion_of().is_none() {
-                has_images = true;
-                newest.push(Reverse(position(&tag)));
-                if newest.len() > kept.map_or(0, |kept| kept.newest) {
-                    newest.pop();
-                }
+            let newest = newest.entry(role(&tag)?).or_default();
+            newest.push(Reverse(position(&tag)));
+            if newest.len() > kept.map_or(0, |kept| kept.newest) {
+                newest.pop();
             }
             Ok(())
         })?;
-        // A repository with nothing but signatures holds those of images elsewhere, perhaps in another registry.
-        if !has_images {
-            return Ok(());
-        }
-        let oldest_kept = newest.pop().map(|Reverse(oldest)| oldest);
+        let has_images = newest.contains_key(&TagRole::Release) || newest.contains_key(&TagRole::Lookalike);
         let unkept: Option<Arc<str>> = kept.map(|kept| kept.reason().into());
+        let by_rule = |role: TagRole, tag: &ExpiredTag| {
+            // A tag that has changed its role since the first pass waits for the next run.
+            let oldest_kept = newest.get(&role)?.peek();
+            unkept.clone().filter(|_| oldest_kept.is_none_or(|Reverse(oldest)| position(tag) < *oldest))
+        };
         self.each_tag(repository, |tag| {
-            let reason = if tag.tag.companion_of().is_some() {
-                let may_expire = kept.is_some() || !self.may_be_image(repository, &tag.tag, &tag.digest)?;
-                (may_expire && self.is_orphaned(repository, &tag.tag, tag.moved_ms, in_use)?).then(|| ORPHANED.into())
-            } else {
-                unkept.clone().filter(|_| oldest_kept.as_ref().is_none_or(|oldest| position(&tag) < *oldest))
+            let reason = match role(&tag)? {
+                TagRole::Companion => None,
+                TagRole::Orphan if !self.has_waited(repository, tag.moved_ms) => None,
+                TagRole::Orphan if has_images => Some(ORPHANED.into()),
+                // A repository with nothing but signatures may hold those of another registry, so only a rule deletes them.
+                other => by_rule(other, &tag),
             };
             match reason {
                 Some(reason) if !self.is_kept(&tag, kept, in_use)? => each(ExpiredTag { reason, ..tag }),

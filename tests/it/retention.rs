@@ -149,8 +149,24 @@ fn signatures_take_no_place_among_the_newest_and_are_deleted_after_their_image()
         keeps_only(&client, &RUNS, "app", [kept.clone(), of_nightly].concat()).await?;
         client.apply("kind: settings\ngarbage_grace: 1s\nhistory: 1s\n").await?;
         keeps_only(&client, &RUNS, "app", kept).await?;
-        ensure!(tags_of(&client, "signatures").await? == foreign);
+        ensure!(tags_of(&client, "signatures").await? == foreign[1..], "the rule keeps three of them");
         Ok(())
+    })
+}
+
+#[test]
+fn images_that_are_named_like_signatures_follow_the_rule_without_displacing_releases() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let hashed = |digit: &str, suffix: &str| format!("sha256-{}{suffix}", digit.repeat(64));
+        let tags = ["v1".into(), "v2".into(), hashed("1", ""), hashed("2", ""), hashed("3", ".amd64")];
+        for tag in &tags {
+            push_small(cluster, "app", tag).await?;
+        }
+        push_small(cluster, "app", &hashed("4", ".sig")).await?;
+        let client = cluster.client();
+        let rule = "kind: retention\nrules: [{repositories: app, keep_newest: 2}]";
+        client.apply(&format!("kind: settings\ngarbage_grace: 1s\n---\n{rule}")).await?;
+        keeps_only(&client, &["/api/v1/retention/run"], "app", [&tags[..2], &tags[3..]].concat()).await
     })
 }
 
@@ -159,7 +175,10 @@ fn signatures_of_untagged_images_are_collected_without_a_retention_rule() -> Res
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();
         let of_sources = ZEROS.replace(':', "-");
-        push_small(cluster, "app", &of_sources).await?;
+        let of_platform = format!("{of_sources}.amd64");
+        for tag in [&of_sources, &of_platform] {
+            push_small(cluster, "app", tag).await?;
+        }
         push_small(cluster, "free", "v1").await?;
         push_companions(cluster, "free", ZEROS).await?;
         let mut kept = Vec::new();
@@ -167,7 +186,7 @@ fn signatures_of_untagged_images_are_collected_without_a_retention_rule() -> Res
             let (nightly, _) = push_small(cluster, "app", "nightly").await?;
             kept = push_companions(cluster, "app", &nightly.digest).await?;
         }
-        kept.extend(["nightly".to_owned(), of_sources]);
+        kept.extend(["nightly".to_owned(), of_sources, of_platform]);
         let rule = "collect_untagged: [{repositories: app, after: 1s}]";
         client.apply(&format!("kind: settings\ngarbage_grace: 1s\nhistory: 1s\n{rule}")).await?;
         keeps_only(&client, &["/api/v1/gc/run"], "app", kept).await?;
