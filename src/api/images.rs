@@ -79,7 +79,7 @@ pub(crate) struct ImageManifest {
     pub(crate) blobs: Vec<SizedBlob>,
     /// Whether it came from an upstream, so that it may be evicted. Releases before 0.13 do not say it.
     #[serde(default)]
-    pub(crate) fetched: bool,
+    pub(crate) fetched: Option<bool>,
 }
 
 /// A blob and its size.
@@ -201,7 +201,15 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
         let blobs = blobs.into_iter().map(|(digest, bytes)| SizedBlob { digest, bytes }).collect();
         let (media_type, bytes) = (record.media_type, record.size);
         let repository = repository.name().clone();
-        images.manifests.push(ImageManifest { repository, digest, media_type, bytes, content, blobs, fetched });
+        images.manifests.push(ImageManifest {
+            repository,
+            digest,
+            media_type,
+            bytes,
+            content,
+            blobs,
+            fetched: Some(fetched),
+        });
     }
     let mut response = answer(revision, freshness);
     if let Some(next) = rows.next {

@@ -69,6 +69,11 @@ const UPSTREAM_ACTOR: &str = "upstream:";
 /// evicted.
 pub(crate) const RESTORING_ACTOR: &str = "upstream:backup";
 
+/// Whether this actor moved a tag because its upstream did.
+pub(crate) fn follows_upstream(actor: &str) -> bool {
+    actor.starts_with(UPSTREAM_ACTOR) && actor != RESTORING_ACTOR
+}
+
 /// Fetches what clients pull from the repositories of upstreams. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Fetcher(Arc<FetcherInner>);

@@ -233,7 +233,7 @@ fn a_damaged_archive_is_refused() -> Result<()> {
         ensure!(!done && said.contains("is damaged; `flotilla export verify"), "{said}");
         target.client().manifest("app", "v1").await?.expect(&[404])?;
         let (done, said) = flotilla(&["export", "verify", archive]).await?;
-        ensure!(!done && said.contains("is damaged: delete it") && said.contains("1 damaged"), "{said}");
+        ensure!(!done && said.contains("is damaged: move it out") && said.contains("1 damaged"), "{said}");
         let index = std::fs::read(Path::new(archive).join("index.json"))?;
         let manifest = chaos_tests::image::sha256(&image.manifest).replace("sha256:", "blobs/sha256/");
         std::fs::remove_file(Path::new(archive).join(manifest))?;

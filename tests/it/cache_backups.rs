@@ -197,6 +197,36 @@ fn a_backup_that_does_not_record_what_the_cache_held_is_restored() -> Result<()>
 }
 
 #[test]
+fn a_cache_that_was_exported_from_an_older_node_can_be_evicted_after_its_restore() -> Result<()> {
+    let Some(former) = chaos_tests::tools::former()? else { return Ok(()) };
+    on_registries_with(Options { binary: Some(former), ..single() }, async |origin, proxy, cluster| {
+        let (origin, client) = (origin.client(), cluster.client());
+        let (own, _) = push_small(cluster, "hub/own", "v1").await?;
+        client.apply(&settings(&proxy.url, "")).await?;
+        let [pulled, asked] = [(); 2].map(|()| Image::random(&mut rand::rng(), &[600_000]));
+        for image in [&pulled, &asked] {
+            origin.push("app", &image.digest, image, Way::Put).await?;
+        }
+        let index = index_of(OCI_MANIFEST, &[&pulled.manifest, &asked.manifest]);
+        origin.put_manifest("app", "multi", OCI_INDEX, index).await?.expect(&[201])?;
+        client.manifest("hub/app", "multi").await?.expect(&[200])?;
+        pull(&client, "hub/app", &pulled).await?;
+        for blob in &pulled.blobs {
+            has_stored(&client, blob).await?;
+        }
+        let folder = tempfile::tempdir()?;
+        let archive = folder.path().to_str().context("a path")?;
+        succeeds(cluster, &["export", "--everything", archive]).await?;
+        let cache = Cache { origin, proxy, cluster, archive, pulled, asked, own };
+        on_own_cluster(single(), async |target| {
+            succeeds(target, &["import", "--everything", archive]).await?;
+            cache.is_evicted_by(&target.client()).await
+        })
+        .await
+    })
+}
+
+#[test]
 fn what_a_backup_of_a_cache_has_lost_is_reported() -> Result<()> {
     on_cache(async |cache| {
         succeeds(cache.cluster, &["export", cache.archive]).await?;
@@ -255,6 +285,18 @@ fn an_import_leaves_a_tag_that_has_followed_its_upstream() -> Result<()> {
         until_ok(SOON, "the tag moves", has_moved).await?;
         cache.proxy.now(|_| status(503));
         succeeds(cache.cluster, &["import", cache.archive]).await?;
-        has_moved().await
+        has_moved().await?;
+
+        // Without an upstream, only an import can move it.
+        let folder = tempfile::tempdir()?;
+        let later = folder.path().to_str().context("a path")?;
+        succeeds(cache.cluster, &["export", later]).await?;
+        on_own_cluster(single(), async |site| {
+            succeeds(site, &["import", cache.archive]).await?;
+            let (done, said) = command(site, &["import", later]).await?;
+            ensure!(!done && said.contains("hub/app:asked points at") && said.contains("--overwrite"), "{said}");
+            Ok(())
+        })
+        .await
     })
 }

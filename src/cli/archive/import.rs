@@ -442,7 +442,7 @@ impl Import {
         let fill = |request: RequestBuilder| request.header(CONTENT_TYPE, media_type).body(manifest.clone());
         let put = api::patiently(async || self.request(Method::PUT, &path, fill).await).await;
         let advice = if restore.is_partial {
-            ", which was only partly stored (that needs an administrator, and a cluster whose upgrade to 0.13 is complete)"
+            ", which was only partly stored (that needs an administrator; during an upgrade to 0.13, run the import again once the settings are applied)"
         } else {
             ""
         };

@@ -11,7 +11,7 @@ use flotilla_raft::command::INLINE_BODY_MAX;
 use flotilla_raft::rules::{MissingContent, Rules};
 use flotilla_storage::Digest;
 
-use super::layout::{ABSENT, DOCUMENTS, FETCHED, Index, LOST};
+use super::layout::{ABSENT, DOCUMENTS, FETCHED, Index, LOST, UNKNOWN};
 use super::store::Archive;
 use crate::documents::parse_stored;
 use crate::documents::settings::Settings;
@@ -54,52 +54,48 @@ pub(super) struct Inventory {
     /// Each with the gaps that the export recorded.
     listed: HashMap<ImageKey, HashSet<Digest>>,
     fetched: HashSet<ImageKey>,
-    evidence: Evidence,
-}
-
-/// What an export says about gaps.
-enum Evidence {
-    Recorded,
-    /// Its settings say in which repositories they were allowed.
-    Settings(Box<(Settings, Rules)>),
-    Nothing,
+    /// Whether the export recorded its gaps.
+    is_exact: bool,
+    /// Its settings, if they have to say where gaps were allowed or which repositories were cached.
+    settings: Option<Box<(Settings, Rules)>>,
 }
 
 impl Inventory {
     /// Reads the index of an export, and its settings if they are needed.
     pub(super) async fn of(archive: &Archive, index: &Index) -> Self {
         let (mut listed, mut fetched) = (HashMap::<_, HashSet<_>>::new(), HashSet::new());
+        let is_exact = index.annotations.contains_key(LOST);
+        let mut needs_settings = !is_exact;
         for entry in &index.manifests {
             let Some(repository) = entry.repository() else { continue };
             let key = (repository, entry.digest);
-            fetched.extend(entry.annotations.contains_key(FETCHED).then(|| key.clone()));
+            match entry.annotations.get(FETCHED).map(String::as_str) {
+                Some(UNKNOWN) => needs_settings = true,
+                origin => fetched.extend(origin.map(|_| key.clone())),
+            }
             let absent = entry.annotations.get(ABSENT).into_iter().flat_map(|digests| digests.split(','));
             listed.entry(key).or_default().extend(absent.filter_map(|digest| digest.parse::<Digest>().ok()));
         }
-        let evidence = if index.annotations.contains_key(LOST) {
-            Evidence::Recorded
-        } else {
-            settings(archive, index).await.map_or(Evidence::Nothing, |found| Evidence::Settings(Box::new(found)))
-        };
-        Self { listed, fetched, evidence }
+        let settings = if needs_settings { settings(archive, index).await.map(Box::new) } else { None };
+        Self { listed, fetched, is_exact, settings }
     }
 
     /// Whether the export recorded its gaps.
     pub(super) fn is_exact(&self) -> bool {
-        matches!(self.evidence, Evidence::Recorded)
+        self.is_exact
     }
 
     /// What a manifest names that its repository did not hold. `has` says whether the archive has or lists a digest.
     pub(super) fn absent(&self, key: &ImageKey, parts: &Parts, has: impl Fn(&Digest) -> bool) -> HashSet<Digest> {
         let ManifestDocument { blobs, manifests, either, .. } = &parts.document;
-        let (allowed, mut optional) = match &self.evidence {
-            Evidence::Recorded => return self.listed.get(key).cloned().unwrap_or_default(),
-            Evidence::Settings(settings) => match settings.1.missing_content(&key.0) {
+        let (allowed, mut optional) = match &self.settings {
+            _ if self.is_exact => return self.listed.get(key).cloned().unwrap_or_default(),
+            Some(settings) => match settings.1.missing_content(&key.0) {
                 MissingContent::All => (true, [blobs.as_slice(), either].concat()),
                 MissingContent::Children => (true, either.clone()),
                 MissingContent::Reject => (false, Vec::new()),
             },
-            Evidence::Nothing => (false, Vec::from_iter(parts.signature_config)),
+            None => (false, Vec::from_iter(parts.signature_config)),
         };
         optional.retain(|digest| !has(digest));
         let unlisted = manifests.iter().filter(|child| !self.listed.contains_key(&(key.0.clone(), **child)));
@@ -139,7 +135,7 @@ impl Inventory {
     }
 
     fn had_upstream(&self, repository: &RepositoryName) -> bool {
-        let Evidence::Settings(settings) = &self.evidence else { return false };
+        let Some(settings) = &self.settings else { return false };
         settings.0.upstreams.iter().any(|upstream| upstream.remote(repository).is_some())
     }
 }

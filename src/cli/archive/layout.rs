@@ -45,8 +45,11 @@ pub(super) const LOST_MANIFESTS: &str = "flotilla.lost-manifests";
 /// only holds what was pulled.
 pub(super) const ABSENT: &str = "flotilla.absent";
 
-/// The annotation of a manifest that came from an upstream.
+/// The annotation of a manifest that came from an upstream: `true`, or [`UNKNOWN`].
 pub(super) const FETCHED: &str = "flotilla.fetched";
+
+/// The value of [`FETCHED`] if the node was too old to say.
+pub(super) const UNKNOWN: &str = "unknown";
 
 /// The media type of the documents in an archive: users, access rules and settings.
 pub(super) const DOCUMENTS: &str = "application/yaml";

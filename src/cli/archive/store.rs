@@ -229,7 +229,7 @@ impl Archive {
         let bytes = self.read(&Path::from(path)).await?;
         serde_json::from_slice(&bytes).with_context(|| match path {
             INDEX => format!("{self}/{path} is damaged: replace it with the newest file in {self}/{EXPORTS}"),
-            _ => format!("{self}/{path} is damaged: delete it"),
+            _ => format!("{self}/{path} is damaged: move it out of the archive"),
         })
     }
 

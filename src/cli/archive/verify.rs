@@ -42,7 +42,7 @@ impl Verify {
                 Ok(false) => {
                     damaged.insert(digest);
                     let path = &blobs[&digest].location;
-                    complain(format_args!("{archive}/{path} is damaged: delete it, and export again"));
+                    complain(format_args!("{archive}/{path} is damaged: move it out of the archive, and export again"));
                 }
                 // A bad sector must not hide what else is damaged.
                 Err(error) if archive.has(INDEX).await.is_ok() => {
@@ -83,7 +83,7 @@ impl Verify {
         if unreadable > 0 {
             let blobs = counted(unreadable, "blob");
             complain(format_args!(
-                "{blobs} could not be read: run this again. If it still fails, delete them, and export again"
+                "{blobs} could not be read: run this again. If it still fails, move them out of the archive, and export again"
             ));
         }
         Ok(if damaged + missing_count + unreadable == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -13,7 +13,7 @@ use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use crate::api::images::{ImageManifest, TagOfImage};
 use crate::cli::api::{Failure, Node};
 use crate::cli::archive::inventory::{ImageKey, Parts};
-use crate::cli::archive::layout::{ABSENT, Descriptor, FETCHED, PUSHED, REFERENCE};
+use crate::cli::archive::layout::{ABSENT, Descriptor, FETCHED, PUSHED, REFERENCE, UNKNOWN};
 use crate::cli::archive::listing::list_images;
 use crate::cli::archive::store::Archive;
 use crate::cli::output::complain;
@@ -123,7 +123,8 @@ impl Listing {
             self.blobs.entry(blob.digest).or_insert_with(|| (key.0.clone(), blob.bytes));
         }
         let mut annotations = BTreeMap::from([(REFERENCE.into(), name)]);
-        annotations.extend(fetched.then(|| (FETCHED.into(), "true".into())));
+        let origin = fetched.map_or(Some(UNKNOWN), |is_fetched| is_fetched.then_some("true"));
+        annotations.extend(origin.map(|origin| (FETCHED.into(), origin.into())));
         self.found.insert(key, (self.manifests.len(), others));
         self.manifests.push(Descriptor { media_type, digest, size: bytes, annotations });
         Ok(content.filter(|_| archived.is_none() && !is_elsewhere))

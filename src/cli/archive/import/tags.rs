@@ -24,6 +24,7 @@ use crate::cli::archive::store::Archive;
 use crate::cli::output::complain;
 use crate::http::DOCKER_CONTENT_DIGEST;
 use crate::oci::restore::Restore;
+use crate::upstream::follows_upstream;
 
 const TRANSACTIONS: &str = "/api/v1/transactions";
 
@@ -113,10 +114,11 @@ impl Import {
                 if self.keep_tags || reason.is_some() {
                     (put.digest, put.pushed) = (current.digest, current.pushed);
                 }
-                // The tag has followed its upstream since the export.
                 let key = (repository.clone(), current.digest);
-                let has_followed = fetched.as_ref().is_some_and(|fetched| fetched.contains(&key));
-                changed.conflicts.extend(reason.filter(|_| !has_followed));
+                let is_fetched = fetched.as_ref().is_some_and(|fetched| fetched.contains(&key));
+                if reason.is_some() && !(is_fetched && self.has_followed_upstream(&repository, &put.tag).await?) {
+                    changed.conflicts.extend(reason);
+                }
             }
             puts.entry(repository).or_default().push(put);
         }
@@ -142,6 +144,13 @@ impl Import {
         let cached = fetched.map(|fetched| fetched.into_iter().map(|(repository, _)| repository).collect());
         self.put_all(in_order, cached, &mut changed).await?;
         Ok(changed)
+    }
+
+    /// Whether the cache moved a tag last. If an earlier import did, nothing else will bring it up to date.
+    async fn has_followed_upstream(&self, repository: &RepositoryName, tag: &Tag) -> anyhow::Result<bool> {
+        let path = format!("/api/v1/repositories/{repository}/tags/{tag}/history");
+        let (versions, _) = self.node.get::<TagHistory>(&path).await?;
+        Ok(versions.history.first().is_some_and(|version| follows_upstream(&version.actor)))
     }
 
     async fn present_tags(&self) -> anyhow::Result<HashMap<RepositoryName, HashMap<Tag, PresentTag>>> {
