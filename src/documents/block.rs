@@ -246,6 +246,9 @@ mod tests {
         for text in [format!("{:.19}", digest.to_string()), format!("team/app/{digest}")] {
             assert!(BlockTarget::parse(&text).is_err_and(|reason| reason.contains("whole digest")), "{text}");
         }
+        for mistyped in [format!("sha256:{}.", "a".repeat(64)), format!("sha256:O{}", "a".repeat(63))] {
+            assert!(BlockTarget::parse(&mistyped).is_err(), "{mistyped}");
+        }
         assert!(matches!(BlockTarget::parse("sha256:v1"), Ok(BlockTarget::Image(_))));
 
         for one in [digest, long] {

@@ -122,7 +122,9 @@ pub(crate) fn misread_digest(text: &str) -> Option<&str> {
     let last = text.rsplit('/').next()?;
     let (algorithm, digits) = last.split_once(':')?;
     let is_hash = digits.len() >= SHORT_DIGEST_CHARS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    (is_hash && matches!(algorithm, "sha256" | "sha384" | "sha512")).then_some(last)
+    // With a wrong letter, or a full stop that was copied with it.
+    let is_mistyped = digits.len() >= IDENTIFIER_CHARS - 1 && !digits.contains('@');
+    ((is_hash || is_mistyped) && matches!(algorithm, "sha256" | "sha384" | "sha512")).then_some(last)
 }
 
 fn invalid(reason: impl fmt::Display) -> InvalidReference {
