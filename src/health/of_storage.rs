@@ -23,7 +23,11 @@ const DELETE: &str = "delete images: `flotilla repository list --sort size` show
 /// The problems of this node's disk. Blocks.
 pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
     let (name, store, size) = (&node.config.name, node.blobs.disk(), node.upkeep.storage_size());
-    let enlarge = if node.config.storage_limit.is_some() { "Raise `storage_limit`" } else { "Raise `storage.size`" };
+    let enlarge = if node.config.storage_limit.is_some() {
+        "Raise `storage_limit`"
+    } else {
+        "Enlarge the volumes (docs/install/operate.md)"
+    };
     let mut found = Vec::from_iter(storage(name, size, store.used_bytes(), store.is_at_limit(), enlarge));
     // If the disk does not say, the task that holds its reserve fails.
     let Ok(free) = store.free_bytes() else { return found };

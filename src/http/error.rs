@@ -333,7 +333,9 @@ impl From<Refusal> for HttpError {
 impl From<StorageError> for HttpError {
     fn from(error: StorageError) -> Self {
         if matches!(error, StorageError::Full { .. }) {
-            return Self::unavailable("this node's disk is nearly full; pulls still work");
+            return Self::unavailable(
+                "this node's disk is nearly full, or its storage limit is reached; pulls still work",
+            );
         }
         if error.is_out_of_files() {
             tracing::warn!(%error, "refused a request because too many files are open");

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::error::StorageError;
 use crate::reserve;
 
-/// How long a store counts as full after it refused a blob, unless room is made. The refused bytes are deleted at once, so its
+/// How long a nearly full store counts as full after it refused a blob, unless room is made. The refused bytes are deleted at once, so its
 /// size alone does not show this.
 const FULL_FOR: Duration = Duration::from_secs(5 * 60);
 
@@ -120,8 +120,9 @@ impl Room {
 
     pub(super) fn is_at_limit(&self) -> bool {
         let usage = self.usage.lock();
-        usage.limit.is_some_and(|limit| usage.used() >= limit)
-            || usage.refused_at.is_some_and(|at| at.elapsed() < FULL_FOR)
+        let has_refused = usage.refused_at.is_some_and(|at| at.elapsed() < FULL_FOR);
+        // With more room left, the refused blob was just too large, and other pushes succeed.
+        usage.limit.is_some_and(|limit| usage.used() >= if has_refused { limit - limit / 10 } else { limit })
     }
 
     fn check(&self, usage: &mut Usage, bytes: u64) -> Result<(), StorageError> {
