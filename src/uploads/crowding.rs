@@ -42,9 +42,11 @@ pub(super) fn displaced(open: &[OpenUpload<'_>], newcomer: &Uploader, repository
     })
 }
 
-/// The position of the longest idle upload of the client that has the most, however recently it was used.
-pub(super) fn surplus(open: &[OpenUpload<'_>]) -> Option<usize> {
-    first_to_end(open, &shares(open), |_, _| true)
+/// The position of the longest idle upload of the client that has the most. Unless it `is_urgent`, it must look abandoned.
+pub(super) fn surplus(open: &[OpenUpload<'_>], is_urgent: bool) -> Option<usize> {
+    let shares = shares(open);
+    let most = shares.values().map(|share| share.uploads).max()?;
+    first_to_end(open, &shares, |upload, share| is_urgent || (share.uploads == most && upload.idle >= Some(PAUSE_MAX)))
 }
 
 /// What one client has open.
@@ -112,6 +114,15 @@ mod tests {
     fn pushes_under_way_are_not_ended_for_a_client_with_an_equal_claim() {
         assert_eq!(ended(&[("alice", 1, Some(1)), ("ci", 1, Some(2))], "bob"), None);
         assert_eq!(ended(&[("alice", 1, Some(1)), ("ci", 1, Some(60))], "bob"), Some(1));
+    }
+
+    #[test]
+    fn a_push_under_way_only_loses_its_file_if_that_is_urgent() {
+        let (uploader, repository) = (Uploader::Account("ci".into()), "app".parse().expect("a name"));
+        let open =
+            |idle| [OpenUpload { uploader: &uploader, repository: &repository, idle: Some(idle), is_empty: false }];
+        assert_eq!(surplus(&open(Duration::ZERO), false), None);
+        assert_eq!([surplus(&open(Duration::ZERO), true), surplus(&open(PAUSE_MAX), false)], [Some(0); 2]);
     }
 
     #[test]

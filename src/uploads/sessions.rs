@@ -38,8 +38,8 @@ impl Default for Sessions {
     }
 }
 
-/// The most idle sessions that may have a file. Each keeps it open, a large one twice, and connections may use three
-/// quarters of the limit for open files.
+/// The most abandoned sessions that may have a file; with those that only pause, twice as many. Each keeps it open, a large
+/// one twice, and connections may use three quarters of the limit for open files.
 fn idle_files_max() -> usize {
     usize::try_from(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).unwrap_or(usize::MAX)
 }
@@ -111,7 +111,9 @@ impl Uploads {
             return;
         }
         let open: Vec<_> = with_files.iter().map(|session| session.as_open_upload()).collect();
-        if let Some(session) = crowding::surplus(&open).and_then(|position| with_files.get(position)) {
+        if let Some(session) =
+            crowding::surplus(&open, open.len() / 2 >= limit).and_then(|position| with_files.get(position))
+        {
             end(&mut table, session);
         }
     }
