@@ -52,12 +52,20 @@ of the pods' Services.
 {{/*
 Not empty if node-setup is to install the kubelet's credential provider. It decides on each machine whether the kubelet
 starts with it; none does if the API server is older than 1.34. Without HTTPS, nodes refuse logins, so even public images
-could no longer be pulled.
+could no longer be pulled. An image of another release may not check its kubelet, so all of them must be new enough then.
 */}}
 {{- define "flotilla.credentialProvider" -}}
 {{- $auth := get .Values.settings "FLOTILLA_AUTH" -}}
 {{- $has_logins := and (ne $auth "off") (or (eq (include "flotilla.scheme" .) "https") (eq $auth "insecure")) -}}
 {{- if and $has_logins (include "flotilla.nodeSetup" .) (ne (toString .Values.nodeSetup.credentialProvider) "false") -}}
-{{- if semverCompare ">=1.34.0-0" .Capabilities.KubeVersion.Version }}true{{ end -}}
+{{- $is_supported := semverCompare ">=1.34.0-0" .Capabilities.KubeVersion.Version -}}
+{{- if not (hasPrefix .Chart.AppVersion (toString (.Values.image.tag | default .Chart.AppVersion))) -}}
+{{- range (lookup "v1" "Node" "" "").items -}}
+{{- with dig "status" "nodeInfo" "kubeletVersion" "" . -}}
+{{- $is_supported = and $is_supported (semverCompare ">=1.34.0-0" .) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- if $is_supported }}true{{ end -}}
 {{- end -}}
 {{- end }}

@@ -25,6 +25,8 @@ spec:
     spec:
       {{- if include "flotilla.credentialProvider" . }}
       serviceAccountName: {{ $name }}-node-setup
+      # The API server copies the name into this old field, and back. Unless helm owns both, the name outlives the account.
+      serviceAccount: {{ $name }}-node-setup
       automountServiceAccountToken: true
       {{- else }}
       automountServiceAccountToken: false

@@ -72,6 +72,7 @@ async fn steps(cluster: &mut Cluster) -> anyhow::Result<()> {
     say("an access rule lets one namespace pull", one_namespace(cluster)).await?;
     say("node-setup finds the flags of the kubelet", flags_are_found(cluster)).await?;
     say("podsMayPull lets a new namespace pull, without a Secret", every_namespace(cluster)).await?;
+    say("the provider can be turned off and on again", off_and_on(&cluster.on)).await?;
     say("a token for another audience gets nothing", other_audience(cluster)).await?;
     say("the machine of an older kubelet loses the provider", older_kubelet(&cluster.on)).await?;
     say("the kubelet starts after the chart is uninstalled", starts_without_chart(cluster)).await
@@ -215,6 +216,19 @@ async fn every_namespace(cluster: &Cluster) -> anyhow::Result<()> {
         Ok(())
     })
     .await
+}
+
+async fn off_and_on(on: &Installation) -> anyhow::Result<()> {
+    let off = "--set=nodeSetup.credentialProvider=false";
+    on.helm(&["upgrade", "flotilla", &on.chart, "-n", "flotilla", "--reuse-values", off]).await?;
+    until_ok(SOON, "the provider is removed", async || {
+        let config = fs::read_to_string(on.pods.host_file(CONFIG))?;
+        ensure!(!config.contains("flotilla"), "{config}");
+        Ok(())
+    })
+    .await?;
+    on.helm(&["rollback", "flotilla", "-n", "flotilla"]).await?;
+    has_provider(on).await
 }
 
 /// The kubelet asks for another audience: first without the permission, as if the chart lacked its rule, then with it.
