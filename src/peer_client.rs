@@ -182,7 +182,7 @@ impl PeerClient {
         }
     }
 
-    /// Sends the peer its copy of an upload, which it passes on to the nodes `next`. Releases before 0.13 pass nothing on,
+    /// Sends the peer its copy of an upload, which it passes on to the nodes `next`. Releases before 0.12.1 pass nothing on,
     /// and need the offset.
     pub(crate) async fn copy<S>(
         &self,
@@ -236,7 +236,7 @@ impl PeerClient {
         self.read(peer, &format!("/audit?{query}"), CONTROL_TIMEOUT).await
     }
 
-    /// The problems and tasks of the peer. Releases before 0.13 answer 404.
+    /// The problems and tasks of the peer. Releases before 0.12.1 answer 404.
     pub(crate) async fn health<T: DeserializeOwned>(
         &self,
         peer: &Member,
@@ -261,7 +261,7 @@ impl PeerClient {
         self.read(peer, &format!("/upstream/manifests/{reference}?repository={repository}"), UPSTREAM_TIMEOUT).await
     }
 
-    /// Makes the peer list the referrers of `subject` at the upstream; without one, the tags. Releases before 0.13 answer 404.
+    /// Makes the peer list the referrers of `subject` at the upstream; without one, the tags. Releases before 0.12.1 answer 404.
     pub(crate) async fn upstream_list<T: DeserializeOwned>(
         &self,
         peer: &Member,
@@ -369,7 +369,7 @@ fn meant_for(peer: &Member, request: RequestBuilder) -> RequestBuilder {
     request.header(TO_HEADER, format!("{:012x}", peer.id))
 }
 
-/// The response header with the length of a copy, in bytes. Releases before 0.13 need it.
+/// The response header with the length of a copy, in bytes. Releases before 0.12.1 need it.
 pub(crate) const OFFSET_HEADER: &str = "flotilla-offset";
 
 /// The response header with a promise: the log index that the peer had applied when it was asked.

@@ -79,7 +79,7 @@ pub enum Command {
         condition: Option<Condition>,
     },
     /// Removes a manifest and the tags that point at it. If there are too many tags for one entry, the answer is
-    /// [`Outcome::Unfinished`].
+    /// [`crate::Outcome::Unfinished`].
     DeleteManifest {
         /// The repository.
         repository: RepositoryName,
@@ -158,7 +158,7 @@ pub enum Command {
         space: Box<SpaceRules>,
     },
     /// Removes a repository with its history. If it holds too much for one entry, the answer is
-    /// [`Outcome::Unfinished`]. From level 2 on.
+    /// [`crate::Outcome::Unfinished`]. From level 2 on.
     DeleteRepository {
         /// The repository.
         repository: RepositoryName,
@@ -169,7 +169,7 @@ pub enum Command {
     FetchManifest(Box<ManifestPut>),
     /// Removes a manifest that came from another registry, because it can be fetched again: with its tags, without
     /// keeping it for history, and with the blobs that only it needs, without their grace time. If there is too much for
-    /// one entry, the answer is [`Outcome::Unfinished`]. From level 4 on.
+    /// one entry, the answer is [`crate::Outcome::Unfinished`]. From level 4 on.
     EvictManifest {
         /// The repository.
         repository: RepositoryName,

@@ -65,7 +65,7 @@ pub(crate) async fn search_all(node: &Node, request: &HttpRequest) -> Result<Aud
             Err(name) => unreachable.push(name),
         }
     }
-    // Releases before 0.13 ignore this parameter.
+    // Releases before 0.12.1 ignore this parameter.
     let digests = digests(request)?;
     records.retain(|record| digests.is_empty() || digests.iter().any(|digest| record.is_about(digest)));
     is_cut |= records.len() > FOUND_MAX;

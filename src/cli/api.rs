@@ -238,7 +238,7 @@ impl Node {
     }
 
     /// The id of the cluster and a proof of its secret, before the first request. A refusal names the cluster as well,
-    /// but it would be recorded in the audit log. Nodes before 0.13 only name it there.
+    /// but it would be recorded in the audit log. Nodes before 0.12.1 only name it there.
     async fn first_proof(&self) -> Option<(Uuid, HeaderValue)> {
         if self.has_login() || self.learned.probed.swap(true, Ordering::Relaxed) || self.secret_file().is_none() {
             return None;

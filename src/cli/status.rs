@@ -47,7 +47,7 @@ impl Status {
                 return Ok(ExitCode::from(EXIT_NO_ANSWER));
             }
         };
-        // Releases before 0.13 list no problems.
+        // Releases before 0.12.1 list no problems.
         if status.problems.is_empty() {
             status.problems = of_members(&status.nodes);
         }

@@ -123,7 +123,7 @@ async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, S
 async fn ask(node: &Node, member: &Member, counts: bool) -> Health {
     match node.peers.health(member, counts, PATIENCE).await {
         Ok(health) => health,
-        // Releases before 0.13.
+        // Releases before 0.12.1.
         Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Health::default(),
         Err(_) => {
             let (name, remedy) = (&member.record.name, "Try again. If this persists, check its disk and its log");

@@ -119,7 +119,7 @@ pub(super) async fn receive_copy(
     query: web::Query<CopyQuery>,
     payload: web::Payload,
 ) -> HttpResponse {
-    // Releases before 0.13 continue a copy with each chunk of a client. If that is refused, they send the whole blob.
+    // Releases before 0.12.1 continue a copy with each chunk of a client. If that is refused, they send the whole blob.
     if query.offset != 0 {
         return HttpResponse::Conflict().finish();
     }

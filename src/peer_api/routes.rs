@@ -32,11 +32,11 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/blobs/{digest}", head().to(blobs::head_blob))
         .route("/peer/v1/blobs/{digest}", put().to(blobs::put_blob))
         .route("/peer/v1/blobs/{digest}/check", post().to(blobs::check_blob))
-        // Copies of the caller's uploads, while they arrive there. Only releases before 0.13 delete one.
+        // Copies of the caller's uploads, while they arrive there. Only releases before 0.12.1 delete one.
         .route("/peer/v1/copies/{upload}", post().to(blobs::receive_copy))
         .route("/peer/v1/copies/{upload}", delete().to(blobs::delete_copy))
         .route("/peer/v1/copies/{upload}/seal", post().to(blobs::seal_copy))
-        // This node's upload sessions. Only releases before 0.13 ask whether one exists.
+        // This node's upload sessions. Only releases before 0.12.1 ask whether one exists.
         .route("/peer/v1/sessions/{upload}", head().to(has_session))
         .route("/peer/v1/uploads/{repository:.+}/{upload}", route().to(upload))
         // Images of other registries, which one node fetches for all.

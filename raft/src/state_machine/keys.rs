@@ -320,7 +320,7 @@ pub(crate) fn file(digest: &Digest) -> Vec<u8> {
     key(Keyspace::File, &[&digest.to_key()])
 }
 
-/// The prefix of all [`file`] rows.
+/// The prefix of all [`file()`] rows.
 pub(crate) fn files() -> Vec<u8> {
     key(Keyspace::File, &[])
 }
