@@ -204,7 +204,8 @@ async fn documents_mean_the_same(cluster: &Cluster, documents: &str) -> Result<(
         root.push(repository, tag, &image, Way::Put).await?;
     }
     let without = meaning(&root).await?;
-    root.apply(documents).await?;
+    // Later releases only take some values of 0.11.0 if they were stored before.
+    want(&root, Method::PUT, "/api/v1/documents?restore=true", &[], documents.to_owned(), &[200]).await?;
     let before = meaning(&root).await?;
     ensure!(before != without, "no response depends on these documents");
     node.stop().await?;

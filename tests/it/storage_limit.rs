@@ -37,9 +37,6 @@ fn at_its_limit_a_node_refuses_pushes_passes_on_cached_images_and_can_be_cleaned
     on_registries_with(options, async |origin, proxy, cluster| {
         let (client, views) = (cluster.client(), Views::of(cluster));
         client.apply(&settings(&proxy.url, "garbage_grace: 1s\nhistory: 1s\n")).await?;
-        let oversized = random_bytes(&mut rand::rng(), 4 * BLOB_BYTES);
-        ensure!(client.push_blob("app", &oversized, Way::Put).await.is_err());
-        succeeds(cluster, &["status", "--wait", "10s"]).await?;
         let image = Image::random(&mut rand::rng(), &[BLOB_BYTES; 3]);
         let pushed = client.push("app", "v1", &image, Way::Put).await?;
         views.show(cluster, "storage_nearly_full", "Warning storage_nearly_full").await?;
@@ -64,7 +61,12 @@ fn at_its_limit_a_node_refuses_pushes_passes_on_cached_images_and_can_be_cleaned
             ensure!(push(&client, "other").await? == 201);
             Ok(())
         })
-        .await
+        .await?;
+
+        // One blob that is too large does not make the node full.
+        let oversized = random_bytes(&mut rand::rng(), 4 * BLOB_BYTES);
+        ensure!(client.push_blob("app", &oversized, Way::Put).await.is_err());
+        succeeds(cluster, &["status", "--wait", "10s"]).await.map(drop)
     })
 }
 
