@@ -45,7 +45,7 @@ pub struct Node {
 
 impl Node {
     /// Sets its clock, by the difference to that of this machine in seconds. It takes effect within a second. Needs
-    /// [`Options::clocks`].
+    /// [`super::Options::clocks`].
     pub fn set_clock(&self, difference_s: i64) -> io::Result<()> {
         self.clock.as_ref().map_or(Ok(()), |clock| fs::write(clock, format!("{difference_s:+}")))
     }
