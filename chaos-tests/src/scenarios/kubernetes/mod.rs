@@ -7,6 +7,7 @@ mod permissions;
 mod pod_logins;
 mod pulls;
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,8 +127,11 @@ async fn steps(on: &mut Installation, is_short: bool, seed: u64) -> anyhow::Resu
     let pushes = Pushes::by(workers, &on.history, seed, "pods", Pushes::PACE);
     let pulls = Pulls::start(client.clone(), &on.history);
     say("upgrade to this release", upgrade(on)).await?;
+    let mut during_rollback = 0..0;
     if !is_short {
+        during_rollback.start = on.pods.kubernetes.audit_log()?.lines().count();
         say("go back to the last release", roll_back(on)).await?;
+        during_rollback.end = on.pods.kubernetes.audit_log()?.lines().count();
         say("upgrade while the leader's pod is deleted", upgrade_without_leader(on, &client)).await?;
     }
     on.pods.exec("flotilla-0", &["cluster", "upgrade"]).await?;
@@ -145,7 +149,7 @@ async fn steps(on: &mut Installation, is_short: bool, seed: u64) -> anyhow::Resu
     let (pulled, passed_over) = pulls.end().await?;
     println!("{pulled} pulls, none failed; {passed_over} were not answered by the first pod that was asked");
     // The permissions are deleted before the pods have ended.
-    check_permissions(on).await?;
+    check_permissions(on, during_rollback).await?;
     if !is_short {
         say("uninstall, and install again", reinstall(on)).await?;
     }
@@ -496,12 +500,16 @@ async fn lose_all_disks(on: &Installation, client: &Client) -> anyhow::Result<()
     on.rolled_out().await
 }
 
-/// No request of the pods was denied. Prints the permissions that they did not use.
-async fn check_permissions(on: &Installation) -> anyhow::Result<()> {
+/// No request of the pods was denied. Prints the permissions that they did not use. Leaves out the lines of the
+/// audit log from `during_rollback`, when pods of this release had only the permissions of the last one.
+async fn check_permissions(on: &Installation, during_rollback: Range<usize>) -> anyhow::Result<()> {
     let roles = "/apis/rbac.authorization.k8s.io/v1";
     let role = on.get(&format!("{roles}/namespaces/flotilla/roles/flotilla")).await?;
     let cluster_role = on.get(&format!("{roles}/clusterroles/flotilla:flotilla")).await?;
-    let unused = permissions::unused(&on.pods.kubernetes.audit_log()?, ACCOUNT, &[role, cluster_role])?;
+    let log = on.pods.kubernetes.audit_log()?;
+    let lines = log.lines().enumerate().filter(|(number, _)| !during_rollback.contains(number));
+    let log = lines.map(|(_, line)| line).collect::<Vec<_>>().join("\n");
+    let unused = permissions::unused(&log, ACCOUNT, &[role, cluster_role])?;
     println!("permissions that the pods did not use: {unused:?}");
     Ok(())
 }
