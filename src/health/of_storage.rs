@@ -12,7 +12,7 @@ use crate::upkeep::StorageSize;
 /// A disk is nearly full below this multiple of `min_free`. The alert uses the same number.
 const NEARLY_FULL: u64 = 4;
 
-/// The part of their room above which blobs nearly fill it, in percent.
+/// Storage is nearly full when blobs use more than this percentage of their room.
 const STORAGE_NEARLY_FULL: u64 = 90;
 
 /// The part of a machine's disk that should stay free, in percent. By default, the kubelet evicts pods below 10.

@@ -1,4 +1,4 @@
-//! Tags such as `sha256-….sig`, which attach something to an image. They are no releases, and last as long as that image.
+//! Tags such as `sha256-….sig`, which attach something to an image. They are not releases, and last as long as that image.
 
 use flotilla_raft::{RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};

@@ -1,4 +1,4 @@
-//! A repository that a client may read. Each method reads what the one of [`Registry`] with its name does, and fails
+//! A repository that a client may read. Its methods match those of [`Registry`] with the same names, and fail
 //! only if data is damaged.
 
 use std::fmt;

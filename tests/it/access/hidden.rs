@@ -314,7 +314,7 @@ async fn compare([full, bare]: [&Client; 2], request: &Request, images: &Images)
     let (text, other) = (steady(&reply), steady(&other));
     // Metrics have totals of all repositories, as docs/security.md says.
     ensure!(text == other || path.starts_with("/metrics?"), "{request:?} got\n{text}\ninstead of\n{other}");
-    // Both registries have the document of the block, and the same metrics would not be compared.
+    // The comparison misses a name that both registries leak, such as one in the document of the block.
     let is_echo = format!("{request:?}").contains(MARK);
     ensure!(is_echo || !text.contains(MARK), "{request:?} got a hidden name:\n{text}");
     ensure!(!text.contains(&images.blocked.digest), "{request:?} got a hidden digest:\n{text}");
