@@ -66,6 +66,16 @@ nodeSetup:
   # kubelets must be restarted once: see docs/install/pod-logins.md. A machine only gets it if its kubelet is known to
   # start with it, which needs Kubernetes 1.34
   credentialProvider: true
+  # containerd's certs.d on the machines, as an absolute path. Default: node-setup looks for it
+  hostsDirectory: ""
+  # Needed where SELinux keeps containers from writing the machine's files, as in {type: spc_t}
+  seLinuxOptions: {}
+  podLabels: {}
+  podAnnotations: {}
+  # Default: requests of 5m CPU and 16Mi of memory
+  resources: {}
+  # Set up only these machines. Default: all that run Linux
+  nodeSelector: {}
 
 # Let the ServiceAccounts of all namespaces pull all images. To allow less, use access rules instead
 podsMayPull: false
