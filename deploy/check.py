@@ -13,11 +13,16 @@ OTHERS = {"Certificate", "Issuer", "HTTPRoute", "BackendTLSPolicy", "ServiceMoni
 VOLUMES = {"configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret"}
 
 
+def pod_template(document):
+    spec = document.get("spec", {})
+    return spec.get("jobTemplate", {}).get("spec", spec).get("template")
+
+
 def check_restricted(pod):
     """https://kubernetes.io/docs/concepts/security/pod-security-standards/#restricted"""
     assert not {"hostNetwork", "hostPID", "hostIPC"} & pod.keys(), "the pod uses namespaces of its host"
     assert pod["securityContext"]["runAsNonRoot"] is True
-    assert pod["securityContext"]["runAsUser"] != 0
+    assert pod["securityContext"].get("runAsUser") != 0
     assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
     for volume in pod["volumes"]:
         assert volume.keys() - {"name"} <= VOLUMES, f"{volume} is not allowed"
@@ -25,7 +30,7 @@ def check_restricted(pod):
         context = container["securityContext"]
         assert context["allowPrivilegeEscalation"] is False
         assert context["capabilities"] == {"drop": ["ALL"]}
-        assert not any("hostPort" in port for port in container["ports"])
+        assert not any("hostPort" in port for port in container.get("ports", []))
 
 
 def check_node_setup(pod):
@@ -46,6 +51,8 @@ def check(document, expected):
     if kind not in OTHERS:
         for version in VERSIONS:
             kubernetes_validate.validate(document, version, strict=True)
+    if kind == "CronJob":
+        check_restricted(pod_template(document)["spec"])
     if kind == "DaemonSet":
         check_node_setup(document["spec"]["template"]["spec"])
     if kind == "StatefulSet":
@@ -67,6 +74,44 @@ def check_grace_period(documents):
     assert hook + 2 * requests + 15 <= pod["terminationGracePeriodSeconds"], "the grace period is too short"
 
 
+def selectors(value):
+    """The labels by which anything in a document selects something else."""
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            if key == "matchLabels" or (key == "selector" and "matchLabels" not in inner):
+                yield from inner
+            else:
+                yield from selectors(inner)
+    elif isinstance(value, list):
+        for inner in value:
+            yield from selectors(inner)
+
+
+def check_company(documents):
+    """What the values in ci/company.yaml must lead to."""
+    kinds = {document["kind"]: document for document in documents}
+    for document in documents:
+        assert document["metadata"]["labels"]["team"] == "platform", document["metadata"]
+    assert not {"team", "tier"} & set(selectors(documents)), "a selector must not change with the labels"
+    assert kinds["StatefulSet"]["spec"]["volumeClaimTemplates"][0]["metadata"] == {"name": "data"}
+    assert kinds["ConfigMap"]["data"]["FLOTILLA_TRUSTED_PROXIES"] == "10.42.7.0/24,fd00:7::/64"
+    for kind, registry, tier in [("StatefulSet", "registry.example.com", "storage"), ("CronJob", "images.example.com", "base")]:
+        template = pod_template(kinds[kind])
+        pod, container = template["spec"], template["spec"]["containers"][0]
+        assert template["metadata"]["labels"]["tier"] == tier
+        assert not {"runAsUser", "runAsGroup", "fsGroup"} & pod["securityContext"].keys()
+        variables = {variable["name"]: variable.get("value") for variable in container["env"]}
+        assert {"localhost", ".svc", registry, ".corp.example"} <= set(variables["NO_PROXY"].split(","))
+        mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
+        assert variables["SSL_CERT_DIR"].split(":") == ["/etc/ssl/certs", mounts["ca-bundle"]]
+        assert {volume["name"] for volume in pod["volumes"]} == mounts.keys() - {"data"}
+    pod = pod_template(kinds["StatefulSet"])["spec"]
+    variables = [variable["name"] for variable in pod["containers"][0]["env"]]
+    assert variables.index("PROXY_PASSWORD") < variables.index("HTTPS_PROXY"), "only earlier variables are expanded"
+    assert pod["affinity"].keys() == {"nodeAffinity", "podAntiAffinity"}
+    assert [spread["labelSelector"] for spread in pod["topologySpreadConstraints"]] == [kinds["StatefulSet"]["spec"]["selector"]]
+
+
 for name in sys.argv[1:]:
     with open("deploy/admission/webhooks.yaml") as file:
         expected = {document["kind"]: rules(document["webhooks"]) for document in yaml.safe_load_all(file)}
@@ -78,3 +123,5 @@ for name in sys.argv[1:]:
         except Exception as problem:
             sys.exit(f"{name}: {document['kind']} {document['metadata']['name']}: {problem!r}")
     check_grace_period(documents)
+    if name.endswith("/company.yaml"):
+        check_company(documents)

@@ -44,6 +44,10 @@ service:
   # Port on every machine if the type is NodePort, 30000 to 32767. Default: a free one
   nodePort: null
   annotations: {}
+  # PreferDualStack gives it an address of each family that the cluster has. Default: one, of the cluster's first family
+  ipFamilyPolicy: ""
+  # As in [IPv6, IPv4]. The first one cannot be changed later
+  ipFamilies: []
 
 # Your own certificate for HTTPS. Default: an authority in the cluster secret issues one. Set one of the two values. If
 # clients do not trust its authority by default, set FLOTILLA_CA: /etc/flotilla/tls/ca.crt in `settings`
@@ -103,6 +107,25 @@ httpRoute:
   # With a `certificate` of your own, the default is the system's authorities
   authority: ""
 
+# Addresses or networks of the Ingress controller or Gateway, as in [10.42.7.0/24]. The nodes trust them to report the
+# address of each client
+trustedProxies: []
+
+# The proxy through which nodes reach upstreams and issuers, and backups their bucket. It is never used between the parts of
+# Flotilla, for the API server, or for names that end with .svc
+proxy:
+  # As in http://proxy.example.com:3128
+  httpProxy: ""
+  httpsProxy: ""
+  # Domains, addresses and networks to reach directly, separated by commas
+  noProxy: ""
+
+# Certificate authorities that nodes and backups trust besides the public ones. Set one of the two values. All keys are read,
+# as PEM files
+caBundle:
+  configMap: ""
+  secret: ""
+
 # ServiceMonitor and alerts for the Prometheus Operator
 monitoring:
   enabled: false
@@ -130,6 +153,8 @@ backup:
   keep: 14
   # Where to reach the registry. Required with a `certificate` of your own
   url: ""
+  podLabels: {}
+  podAnnotations: {}
 
 # Webhooks that decide which images may run in this cluster. See docs/admission.md
 admission:
@@ -141,6 +166,40 @@ admission:
   # such as the namespaces of network and storage drivers. Otherwise the cluster may not start after a power cut
   excludedNamespaces: []
 
+# Let only one node be evicted at a time. Nodes that are not ready can always be evicted
+podDisruptionBudget:
+  enabled: true
+
+# For the pods of the nodes and of backups. In OpenShift, set the three ids to null. If you change runAsUser later, change
+# fsGroup, too: only then does Kubernetes give the new user access to the existing files
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+# For their containers. Unless you override it, they have a read-only root, no capabilities and no privilege escalation
+securityContext: {}
+
+# Labels for all objects of the chart and for their pods, but not for volumes
+commonLabels: {}
+
+# The remaining values are for the pods of the nodes
+serviceAccount:
+  annotations: {}
+podLabels: {}
+podAnnotations: {}
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
 nodeSelector: {}
 tolerations: []
+# Unless this has a podAntiAffinity, the pods prefer different machines
+affinity: {}
+# Default: spread over zones and machines if possible. An entry without a labelSelector selects the nodes
+topologySpreadConstraints: []
 priorityClassName: ""

@@ -36,6 +36,8 @@ metadata:
     app.kubernetes.io/name: flotilla
 spec:
   maxUnavailable: 1
+  # Otherwise, two nodes that are not ready would keep their machines from ever being drained.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: flotilla
@@ -279,11 +281,11 @@ spec:
       # Five seconds before SIGTERM, then up to 90 until the other nodes can do without this one, and 90 for requests.
       terminationGracePeriodSeconds: 200
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
       # Spread the pods over zones and hosts if possible. A cluster with a single machine works, too.
@@ -380,9 +382,10 @@ spec:
               memory: 512Mi
           securityContext:
             allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
             capabilities:
-              drop: [ALL]
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           volumeMounts:
             - name: data
               mountPath: /var/lib/flotilla

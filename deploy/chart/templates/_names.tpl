@@ -8,8 +8,22 @@
 What selects the pods of this release. It is a single label, because a StatefulSet's selector can never change, and
 deploy/kustomize began with this one.
 */}}
-{{- define "flotilla.labels" -}}
+{{- define "flotilla.selector" -}}
 app.kubernetes.io/name: {{ include "flotilla.name" . }}
+{{- end }}
+
+{{/* The labels of an object. They may change, so they must not be used in a selector or in the template of a claim. */}}
+{{- define "flotilla.labels" -}}
+{{ include "flotilla.selector" . }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The labels of a pod or of another object that has some of its own. Takes the chart, the name that selects it, and those. */}}
+{{- define "flotilla.labelsWith" -}}
+{{- $own := merge (dict "app.kubernetes.io/name" (index . 1)) (last . | default dict) -}}
+{{- include "flotilla.overlay" (list ((first .).Values.commonLabels | default dict) $own) -}}
 {{- end }}
 
 {{- define "flotilla.secret" -}}

@@ -9,7 +9,7 @@ metadata:
     {{- include "flotilla.labels" . | nindent 4 }}
 spec:
   selector:
-    {{- include "flotilla.labels" . | nindent 4 }}
+    {{- include "flotilla.selector" . | nindent 4 }}
   ports:
     - name: webhooks
       port: 8443

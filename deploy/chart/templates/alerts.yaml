@@ -10,10 +10,7 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "flotilla.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- include "flotilla.labelsWith" (list . $name .Values.monitoring.labels) | nindent 4 }}
 spec:
   groups:
     - name: {{ .Release.Namespace }}/{{ $name }}

@@ -30,7 +30,11 @@ spec:
       template:
         metadata:
           labels:
-            app.kubernetes.io/name: {{ $name }}-backup
+            {{- include "flotilla.labelsWith" (list . (printf "%s-backup" $name) .Values.backup.podLabels) | nindent 12 }}
+          {{- with .Values.backup.podAnnotations }}
+          annotations:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
@@ -40,13 +44,7 @@ spec:
             {{- toYaml . | nindent 12 }}
           {{- end }}
           securityContext:
-            runAsNonRoot: true
-            runAsUser: 65532
-            runAsGroup: 65532
-            fsGroup: 65532
-            fsGroupChangePolicy: OnRootMismatch
-            seccompProfile:
-              type: RuntimeDefault
+            {{- include "flotilla.podSecurityContext" . | nindent 12 }}
           containers:
             - name: export
               image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
@@ -56,16 +54,16 @@ spec:
                   value: {{ $url }}
                 - name: FLOTILLA_SECRET_FILE
                   value: /etc/flotilla/secret/cluster.secret
+                {{- with include "flotilla.outgoing" (list . (urlParse $url).hostname) }}
+                {{- trim . | nindent 16 }}
+                {{- end }}
               {{- with .Values.backup.credentials }}
               envFrom:
                 - secretRef:
                     name: {{ . }}
               {{- end }}
               securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities:
-                  drop: [ALL]
+                {{- include "flotilla.securityContext" . | nindent 16 }}
               volumeMounts:
                 - name: secret
                   mountPath: /etc/flotilla/secret
@@ -74,11 +72,20 @@ spec:
                 - name: backup
                   mountPath: /backup
                 {{- end }}
+                {{- if include "flotilla.caBundle" . }}
+                - name: ca-bundle
+                  mountPath: /etc/flotilla/ca-bundle
+                  readOnly: true
+                {{- end }}
           volumes:
             - name: secret
               secret:
                 secretName: {{ include "flotilla.secret" . }}
                 defaultMode: 288
+            {{- with include "flotilla.caBundle" . }}
+            - name: ca-bundle
+              {{ . }}
+            {{- end }}
             {{- with .Values.backup.claim }}
             - name: backup
               persistentVolumeClaim:

@@ -1,3 +1,4 @@
+{{- if ne (toString (.Values.podDisruptionBudget).enabled) "false" -}}
 # When machines are drained, only one node may be down at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -8,6 +9,9 @@ metadata:
     {{- include "flotilla.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  # Otherwise, two nodes that are not ready would keep their machines from ever being drained.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
-      {{- include "flotilla.labels" . | nindent 6 }}
+      {{- include "flotilla.selector" . | nindent 6 }}
+{{- end }}

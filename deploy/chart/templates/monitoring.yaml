@@ -6,16 +6,13 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "flotilla.labels" . | nindent 4 }}
-    {{- with .Values.monitoring.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- include "flotilla.labelsWith" (list . $name .Values.monitoring.labels) | nindent 4 }}
 spec:
   # The alerts select the metrics by this label.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:
-      {{- include "flotilla.labels" . | nindent 6 }}
+      {{- include "flotilla.selector" . | nindent 6 }}
       app.kubernetes.io/component: peers
   endpoints:
     - port: http

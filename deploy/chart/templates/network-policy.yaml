@@ -10,7 +10,7 @@ metadata:
 spec:
   podSelector:
     matchLabels:
-      {{- include "flotilla.labels" . | nindent 6 }}
+      {{- include "flotilla.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports:
@@ -22,7 +22,7 @@ spec:
     - from:
         - podSelector:
             matchLabels:
-              {{- include "flotilla.labels" . | nindent 14 }}
+              {{- include "flotilla.selector" . | nindent 14 }}
       ports:
         - port: 7000
 {{- end }}

@@ -15,8 +15,15 @@ spec:
   {{- if ne .Values.service.type "ClusterIP" }}
   type: {{ .Values.service.type }}
   {{- end }}
+  {{- with .Values.service.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
+  {{- with .Values.service.ipFamilies }}
+  ipFamilies:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
   selector:
-    {{- include "flotilla.labels" . | nindent 4 }}
+    {{- include "flotilla.selector" . | nindent 4 }}
   ports:
     - name: http
       port: 5000
@@ -40,7 +47,7 @@ spec:
   # Nodes must find each other before any of them can be ready.
   publishNotReadyAddresses: true
   selector:
-    {{- include "flotilla.labels" . | nindent 4 }}
+    {{- include "flotilla.selector" . | nindent 4 }}
   ports:
     - name: http
       port: 5000

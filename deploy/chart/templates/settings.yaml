@@ -28,6 +28,10 @@ data:
   {{- if .Values.admission.enabled }}
   FLOTILLA_ADMISSION_LISTEN: 0.0.0.0:8443
   {{- end }}
+  {{- with .Values.trustedProxies }}
+  {{- if hasKey $.Values.settings "FLOTILLA_TRUSTED_PROXIES" }}{{ fail "set either trustedProxies or settings.FLOTILLA_TRUSTED_PROXIES" }}{{ end }}
+  FLOTILLA_TRUSTED_PROXIES: {{ join "," . | quote }}
+  {{- end }}
   {{- range $key, $value := .Values.settings }}
   {{- /* Helm reads numbers as floats, and would write 1000000 as 1e+06. */}}
   {{ $key }}: {{ kindIs "float64" $value | ternary (int64 $value | toString) (toString $value) | quote }}

@@ -4,6 +4,8 @@
 {{- $hosts := list (printf "$(POD_NAME).%s-peers.$(POD_NAMESPACE).svc" $name) (printf "%s.$(POD_NAMESPACE).svc" $name) "localhost" "127.0.0.1" -}}
 {{- if .Values.admission.enabled }}{{ $hosts = append $hosts (printf "%s-webhooks.$(POD_NAMESPACE).svc" $name) }}{{ end -}}
 {{- if include "flotilla.nodeSetup" . }}{{ $hosts = append $hosts "$(POD_NAME).$(POD_NAMESPACE).svc" }}{{ end -}}
+{{- $own_host := and $certificate ((include "flotilla.hostNames" . | fromJson).names | first) -}}
+{{- $selector := dict "matchLabels" (include "flotilla.selector" . | fromYaml) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -24,14 +26,17 @@ spec:
     whenScaled: Retain
   selector:
     matchLabels:
-      {{- include "flotilla.labels" . | nindent 6 }}
+      {{- include "flotilla.selector" . | nindent 6 }}
   template:
     metadata:
       labels:
-        {{- include "flotilla.labels" . | nindent 8 }}
+        {{- include "flotilla.labelsWith" (list . $name .Values.podLabels) | nindent 8 }}
       annotations:
         # A changed setting restarts the pods one by one.
         checksum/settings: {{ include (print $.Template.BasePath "/settings.yaml") . | sha256sum }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
@@ -57,35 +62,36 @@ spec:
       # Commands in a pod reach its node under the name that the certificate is valid for.
       hostAliases:
         - ip: 127.0.0.1
-          hostnames: [{{ (include "flotilla.hostNames" . | fromJson).names | first }}]
+          hostnames: [{{ $own_host }}]
       {{- end }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+        {{- include "flotilla.podSecurityContext" . | nindent 8 }}
       # Spread the pods over zones and hosts if possible. A cluster with a single machine works, too.
       topologySpreadConstraints:
+        {{- range .Values.topologySpreadConstraints }}
+        - {{ include "flotilla.overlay" (list (dict "labelSelector" $selector) .) | nindent 10 | trim }}
+        {{- else }}
         {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
         - topologyKey: {{ . }}
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels:
-              {{- include "flotilla.labels" $ | nindent 14 }}
+            {{- toYaml $selector | nindent 12 }}
+        {{- end }}
         {{- end }}
       affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels:
-                    {{- include "flotilla.labels" . | nindent 20 }}
+                  {{- toYaml $selector | nindent 18 }}
+        {{- end }}
       containers:
         - name: flotilla
           # `kubectl describe pod` shows why a node did not start.
@@ -95,6 +101,9 @@ spec:
           envFrom:
             - configMapRef:
                 name: {{ $name }}
+            {{- with .Values.extraEnvFrom }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
@@ -115,6 +124,13 @@ spec:
             # The names that the certificate is valid for.
             - name: FLOTILLA_TLS_NAMES
               value: {{ concat $hosts .Values.hosts | join "," }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+            {{- /* Last, so that the URL of a proxy can refer to a variable with its password. */}}
+            {{- with include "flotilla.outgoing" (list . $own_host) }}
+            {{- trim . | nindent 12 }}
+            {{- end }}
           ports:
             - name: http
               containerPort: 5000
@@ -158,10 +174,7 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            {{- include "flotilla.securityContext" . | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/flotilla
@@ -177,6 +190,14 @@ spec:
             - name: upstreams
               mountPath: /etc/flotilla/upstreams
               readOnly: true
+            {{- end }}
+            {{- if include "flotilla.caBundle" . }}
+            - name: ca-bundle
+              mountPath: /etc/flotilla/ca-bundle
+              readOnly: true
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - name: secret
@@ -200,6 +221,13 @@ spec:
             secretName: {{ . }}
             defaultMode: 288
             items: [{key: .dockerconfigjson, path: config.json}]
+        {{- end }}
+        {{- with include "flotilla.caBundle" . }}
+        - name: ca-bundle
+          {{ . }}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

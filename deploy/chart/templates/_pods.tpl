@@ -1,0 +1,63 @@
+{{/*
+What the pods of the nodes and of backups have in common. After `helm upgrade --reuse-values`, values that the earlier
+release did not have are absent, so nothing here relies on the defaults in values.yaml.
+*/}}
+
+{{/* Takes two maps, and prints the first with the keys of the second. A key whose value is null is left out. */}}
+{{- define "flotilla.overlay" -}}
+{{- $result := deepCopy (first .) -}}
+{{- range $key, $value := last . -}}
+{{- $_ := set $result $key $value -}}
+{{- if kindIs "invalid" $value }}{{ $_ = unset $result $key }}{{ end -}}
+{{- end -}}
+{{- toYaml $result -}}
+{{- end }}
+
+{{/*
+Helm removes a key that is set to null, so an id that is missing must stay unset. If even runAsNonRoot is missing, these
+are the values of a release that had no podSecurityContext.
+*/}}
+{{- define "flotilla.podSecurityContext" -}}
+{{- $given := .Values.podSecurityContext | default dict -}}
+{{- $defaults := dict -}}
+{{- if not (hasKey $given "runAsNonRoot") -}}
+{{- $defaults = dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- end -}}
+{{- include "flotilla.overlay" (list $defaults $given) -}}
+{{- end }}
+
+{{- define "flotilla.securityContext" -}}
+{{- $defaults := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+{{- include "flotilla.overlay" (list $defaults .Values.securityContext) -}}
+{{- end }}
+
+{{/*
+The variables for connections to other servers. Takes the chart, and the host under which commands in the pod reach the
+registry. Nodes never use a proxy for each other or for the API server, but commands use one unless NO_PROXY names the node.
+*/}}
+{{- define "flotilla.outgoing" -}}
+{{- $proxy := (first .).Values.proxy | default dict -}}
+{{- range $name, $url := dict "HTTP_PROXY" $proxy.httpProxy "HTTPS_PROXY" $proxy.httpsProxy }}
+{{- if $url }}
+- name: {{ $name }}
+  value: {{ quote $url }}
+{{- end }}
+{{- end }}
+{{- if or $proxy.httpProxy $proxy.httpsProxy $proxy.noProxy }}
+- name: NO_PROXY
+  value: {{ list "localhost" "127.0.0.1" "::1" ".svc" (last .) $proxy.noProxy | compact | uniq | join "," | quote }}
+{{- end }}
+{{- if include "flotilla.caBundle" (first .) }}
+- name: SSL_CERT_DIR
+  value: /etc/ssl/certs:/etc/flotilla/ca-bundle
+{{- end }}
+{{- end }}
+
+{{/* The source of the volume with further certificate authorities; empty if there are none. */}}
+{{- define "flotilla.caBundle" -}}
+{{- with .Values.caBundle -}}
+{{- if and .configMap .secret }}{{ fail "caBundle: set either configMap or secret" }}{{ end -}}
+{{- with .configMap }}configMap: {name: {{ quote . }}}{{ end -}}
+{{- with .secret }}secret: {secretName: {{ quote . }}, defaultMode: 288}{{ end -}}
+{{- end -}}
+{{- end }}
