@@ -13,7 +13,7 @@ mod values;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -38,7 +38,8 @@ pub(crate) struct Config {
     #[arg(long, value_name = "NAME", value_parser = values::node_name)]
     pub(crate) name: String,
 
-    /// Address and port to listen on for clients; default: 0.0.0.0:5000, or 127.0.0.1:5000 without peers
+    /// Address and port to listen on for clients. [::]:5000 accepts both IPv6 and IPv4; default: 0.0.0.0:5000, or
+    /// 127.0.0.1:5000 without peers
     #[arg(long, value_name = "IP:PORT", value_parser = values::ip_and_port)]
     pub(crate) listen: SocketAddr,
 
@@ -148,7 +149,8 @@ pub(crate) struct Config {
     pub(crate) kubeconfig: Option<PathBuf>,
 
     /// Name of the StatefulSet in Kubernetes that this node belongs to, as the Helm chart sets it. The node then creates
-    /// the cluster secret if there is none, never forms a second cluster, replaces lost nodes, and reads the size of its volume
+    /// the cluster secret if there is none, never forms a second cluster, replaces lost nodes, and reads the size of its volume.
+    /// Ports on 0.0.0.0 then accept IPv6, too
     #[arg(long, value_name = "NAME")]
     pub(crate) kubernetes_release: Option<String>,
 
@@ -414,7 +416,8 @@ impl Loaded {
         }
         let config =
             Config::from_arg_matches(&sources::parse(&given)).expect("each value was checked when it was read");
-        let loaded = Self { config: Config { flaws: given.flaws(), ..config }, origins: given.origins() };
+        let config = Config { flaws: given.flaws(), ..config }.with_both_families_in_a_pod();
+        let loaded = Self { config, origins: given.origins() };
         match loaded.config.contradiction() {
             // Blame the setting that was given, not the default that it contradicts.
             Some((keys, reason)) => {
@@ -506,6 +509,18 @@ fn host_name() -> Result<String, Refused> {
 }
 
 impl Config {
+    /// A pod must answer in whichever family its cluster uses. The chart cannot ask for `[::]` itself: it also runs the
+    /// images of earlier releases, which would then not start on a kernel without IPv6.
+    fn with_both_families_in_a_pod(mut self) -> Self {
+        if self.kubernetes_release.is_some() {
+            let ports = [&mut self.listen, &mut self.peer_listen].into_iter().chain(&mut self.admission.listen);
+            for address in ports.filter(|address| address.ip().is_unspecified()) {
+                address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            }
+        }
+        self
+    }
+
     /// Each value is already valid by itself. This finds values that contradict each other.
     fn contradiction(&self) -> Option<(&'static [&'static str], String)> {
         let raft = &self.raft;

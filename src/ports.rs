@@ -1,7 +1,7 @@
 //! The listeners of a node: the client port, the peer port and the port of the admission webhooks.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,9 @@ use actix_web::rt::net::TcpStream;
 use actix_web::web::Data;
 use actix_web::{App, HttpMessage as _, HttpRequest, HttpResponse, HttpServer, web};
 use anyhow::Context as _;
+use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use socket2::{Domain, Socket, Type};
 use utoipa_actix_web::AppExt;
 
 use crate::admission::serve as webhooks;
@@ -80,11 +82,25 @@ pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<Tc
     }
 }
 
+/// `[::]` stands for all addresses of both families, or for those of IPv4 if the kernel has no IPv6.
 fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let listener = TcpListener::bind(address)?;
-    // The standard library asks for 128, and actix-web leaves a listener as it gets it.
-    socket2::SockRef::from(&listener).listen(BACKLOG)?;
-    Ok(listener)
+    let is_both = address.ip() == Ipv6Addr::UNSPECIFIED;
+    let socket = match Socket::new(Domain::for_address(address), Type::STREAM, None) {
+        Err(error) if is_both && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            tracing::info!(port = address.port(), "this machine has no IPv6; listening on IPv4 only");
+            return listen((Ipv4Addr::UNSPECIFIED, address.port()).into());
+        }
+        socket => socket?,
+    };
+    if is_both {
+        // The default depends on the sysctl net.ipv6.bindv6only.
+        socket.set_only_v6(false)?;
+    }
+    // Connections of the previous process must not keep the port in use.
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
 }
 
 /// Raises the limit of open files and connections to the hard limit. Many systems start processes with 1024.

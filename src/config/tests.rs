@@ -43,6 +43,26 @@ fn defaults_make_a_cluster_of_one() {
 }
 
 #[test]
+fn only_in_a_pod_does_the_wildcard_of_ipv4_include_ipv6() {
+    let ports = |flags: &[&str]| {
+        let environment = [("FLOTILLA_LISTEN", "0.0.0.0:5000"), ("FLOTILLA_ADMISSION_LISTEN", "0.0.0.0:8443")];
+        let config = load("", &environment, flags).expect("good settings").config;
+        format!("{} {} {}", config.listen, config.peer_listen, config.admission.listen.expect("given"))
+    };
+    assert_eq!(ports(&["--peer-advertise=a:7000"]), "0.0.0.0:5000 0.0.0.0:7000 0.0.0.0:8443");
+    assert_eq!(ports(&["--peer-advertise=a:7000", "--kubernetes-release=a"]), "[::]:5000 [::]:7000 [::]:8443");
+    assert_eq!(ports(&["--kubernetes-release=a"]), "[::]:5000 127.0.0.1:7000 [::]:8443");
+}
+
+#[test]
+fn proxies_can_be_written_as_mapped_addresses() {
+    let flag = "--trusted-proxies=::ffff:10.0.0.1,::ffff:10.1.0.0/112,10.2.0.0/16,fd00::/112,::/0";
+    let proxies = load("", &[], &[flag]).expect("good settings").config.trusted_proxies;
+    let proxies: Vec<_> = proxies.iter().map(ToString::to_string).collect();
+    assert_eq!(proxies, ["10.0.0.1/32", "10.1.0.0/16", "10.2.0.0/16", "fd00::/112", "::/0"]);
+}
+
+#[test]
 fn each_source_wins_over_the_one_before() {
     let file = "name = 'file'\nreplicas = 1\nbody_timeout = '1s'\n[raft]\nkeep = 10\n";
     let environment = [("FLOTILLA_NAME", "variable"), ("FLOTILLA_BODY_TIMEOUT", "2s"), ("FLOTILLA_RAFT_KEEP", "20")];

@@ -61,7 +61,13 @@ pub(super) fn is_loopback(host_and_port: &str) -> bool {
 /// Parses a network such as 10.0.0.0/8, or a single address.
 pub(super) fn network(text: &str) -> Result<IpNet, String> {
     let address = text.parse::<IpAddr>().map(IpNet::from);
-    text.parse().or(address).map_err(|_| "expected an address or a network such as 10.0.0.0/8".to_owned())
+    let network = text.parse().or(address).map_err(|_| "expected an address or a network such as 10.0.0.0/8")?;
+    // Other programs log IPv4 clients as ::ffff:10.0.0.1, but a node compares them as IPv4 addresses.
+    let mapped = match (network.addr().to_canonical(), network.prefix_len().checked_sub(96)) {
+        (address @ IpAddr::V4(_), Some(length)) => IpNet::new(address, length).ok(),
+        _ => None,
+    };
+    Ok(mapped.unwrap_or(network))
 }
 
 /// Whether two listeners would use the same port.

@@ -254,7 +254,7 @@ impl Drop for Record {
             received_bytes = received,
             sent_bytes = sent,
             duration_ms = took.as_millis() as u64,
-            client = self.client.map(|client| tracing::field::display(client.ip())),
+            client = self.client.map(|client| tracing::field::display(client.ip().to_canonical())),
             request_id = text(&self.request_id).unwrap_or_default(),
             "answered"
         );

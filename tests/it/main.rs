@@ -28,6 +28,7 @@ mod full_disk;
 mod garbage;
 mod guard;
 mod installation;
+mod ip_families;
 mod issuers;
 mod kubeconfig;
 mod kubelets;
