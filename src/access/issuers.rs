@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::LoginError;
+use crate::documents::authorities;
 use crate::documents::issuer::{Issuer, is_safe, same_url};
 use crate::kubernetes::{Kubernetes, ServiceAccount};
 
@@ -68,8 +69,15 @@ pub(super) struct Issuers(Arc<Known>);
 
 struct Known {
     kubernetes: Option<Kubernetes>,
-    /// By [`KeySource::name`]. A document whose URL changes needs other keys.
-    keys: Mutex<HashMap<String, Arc<PublicKeys>>>,
+    /// A document whose URL or `ca` changes needs other keys. `None` is Kubernetes.
+    keys: Mutex<HashMap<Option<OpenIdServer>, Arc<PublicKeys>>>,
+}
+
+/// Where an OpenID Connect issuer is, and which further authorities may vouch for it.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct OpenIdServer {
+    url: String,
+    ca: Option<String>,
 }
 
 /// The public keys of an issuer.
@@ -90,8 +98,7 @@ struct Attempt {
 /// Where an issuer publishes its keys.
 #[derive(Clone)]
 enum KeySource {
-    /// The URL of an OpenID Connect issuer.
-    OpenId(String),
+    OpenId(OpenIdServer),
     Kubernetes(Kubernetes),
 }
 
@@ -111,13 +118,14 @@ impl Issuers {
             let named = named_issuer(token).unwrap_or_default().escape_default().to_string();
             refused(format!("its issuer is unknown here: {named:.200}"))
         };
-        let source = match (issuer, &self.0.kubernetes) {
-            (Some(issuer), _) => KeySource::OpenId(issuer.url.clone()),
+        let server = issuer.map(|issuer| OpenIdServer { url: issuer.url.clone(), ca: issuer.ca.clone() });
+        let source = match (&server, &self.0.kubernetes) {
+            (Some(server), _) => KeySource::OpenId(server.clone()),
             (None, Some(kubernetes)) => KeySource::Kubernetes(kubernetes.clone()),
             (None, None) => return Err(unknown_issuer()),
         };
         let header = decode_header(token).map_err(|error| refused(reason(&error, "")))?;
-        let keys = self.0.keys.lock().entry(source.name().to_owned()).or_default().clone();
+        let keys = self.0.keys.lock().entry(server).or_default().clone();
         let key = match keys.find(&source, header.kid.as_deref()).await {
             Ok(None) if issuer.is_none() => return Err(unknown_issuer()),
             Ok(key) => key.ok_or_else(|| refused("its key is unknown"))?,
@@ -218,21 +226,21 @@ struct Unreachable;
 impl KeySource {
     fn name(&self) -> &str {
         match self {
-            Self::OpenId(url) => url,
+            Self::OpenId(server) => &server.url,
             Self::Kubernetes(_) => "kubernetes",
         }
     }
 
     async fn keys(&self) -> anyhow::Result<JwkSet> {
         match self {
-            Self::OpenId(url) => openid_keys(url).await,
+            Self::OpenId(server) => openid_keys(server).await,
             Self::Kubernetes(kubernetes) => Ok(serde_json::from_str(&kubernetes.token_keys().await?)?),
         }
     }
 }
 
 /// The keys of an issuer (<https://openid.net/specs/openid-connect-discovery-1_0.html>).
-async fn openid_keys(url: &str) -> anyhow::Result<JwkSet> {
+async fn openid_keys(OpenIdServer { url, ca }: &OpenIdServer) -> anyhow::Result<JwkSet> {
     #[derive(Deserialize)]
     struct Discovered {
         issuer: String,
@@ -240,7 +248,13 @@ async fn openid_keys(url: &str) -> anyhow::Result<JwkSet> {
     }
     // A client for each attempt, so that new certificate authorities on this machine are trusted. Redirects could lead to
     // an address without HTTPS.
-    let http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build()?;
+    let http = reqwest::Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .tls_certs_merge(authorities::certificates(ca.as_deref())?)
+        // Some firewalls refuse requests without one.
+        .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")));
+    // This reads the authorities of the system.
+    let http = tokio::task::spawn_blocking(|| http.build()).await??;
     let address = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
     let Discovered { issuer, jwks_uri } = get(&http, &address).await?;
     ensure!(same_url(&issuer, url), "{address} belongs to the issuer {issuer}");

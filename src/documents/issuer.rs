@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::account::is_name;
-use super::{InvalidDocument, yaml};
+use super::{InvalidDocument, authorities, yaml};
 use crate::values::patterns::compile_pattern;
 use crate::values::syntax::or_empty;
 
@@ -27,6 +27,7 @@ struct Written {
     name: String,
     url: String,
     audience: String,
+    ca: Option<String>,
     #[serde(default = "subject")]
     username: String,
     #[serde(default, deserialize_with = "or_empty")]
@@ -52,6 +53,8 @@ pub(crate) struct Issuer {
     pub(crate) url: String,
     /// What its tokens must name in the claim `aud`.
     pub(crate) audience: String,
+    /// The certificates of the authority that signed the one of its server, in PEM format.
+    pub(crate) ca: Option<String>,
     /// The claim that names the client.
     username: String,
     /// Groups, with the patterns that some claims must match.
@@ -64,7 +67,7 @@ impl Issuer {
     /// # Errors
     /// It is invalid. The message contains the field.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
-        let Written { name, url, audience, username, groups, .. } = yaml(text)?;
+        let Written { name, url, audience, ca, username, groups, .. } = yaml(text)?;
         if !is_name(&name) {
             return Err(InvalidDocument("name: expected lower-case letters, digits, '-' and '.'".to_owned()));
         }
@@ -76,13 +79,14 @@ impl Issuer {
         if audience.is_empty() {
             return Err(InvalidDocument("audience: must not be empty, such as the name of this registry".to_owned()));
         }
+        authorities::check(ca.as_deref(), true).map_err(|reason| InvalidDocument(format!("ca: {reason}")))?;
         if groups.len() > LIST_MAX {
             return Err(InvalidDocument(format!("groups: at most {LIST_MAX} are allowed")));
         }
         let groups = groups.into_iter().enumerate().map(|(number, group)| {
             group.compiled().map_err(|reason| InvalidDocument(format!("groups[{number}].{reason}")))
         });
-        Ok(Self { groups: groups.collect::<Result<_, _>>()?, name, url, audience, username })
+        Ok(Self { groups: groups.collect::<Result<_, _>>()?, name, url, audience, ca, username })
     }
 
     /// The full name of a client with these claims, such as `user:corp/alice`.
@@ -228,6 +232,7 @@ groups:
     fn invalid_issuers_are_refused_with_the_field() {
         for (old, new, said) in [
             ("github\n", "a/b\n", "name: "),
+            ("groups:", "ca: /etc/ca.crt\ngroups:", "ca: "),
             ("https://token", "http://token", "url: expected https"),
             ("registry.example.com", "''", "audience: "),
             ("{repository: acme/payments, ref: 'refs/heads/**'}", "{}", "groups[0].claims: name 1 to"),

@@ -8,6 +8,7 @@
 pub(crate) mod access;
 pub(crate) mod account;
 mod alias;
+pub(crate) mod authorities;
 pub(crate) mod block;
 pub(crate) mod demand;
 pub(crate) mod files;

@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{MissingContent, MissingContentRule};
-use reqwest::{Certificate, Url};
-use rustls::RootCertStore;
+use reqwest::Url;
 use serde::Deserialize;
 
 use super::alias::{Alias, check_alias};
-use super::{check_time, yaml};
-use crate::values::pem::Pem;
+use super::{authorities, check_time, yaml};
 use crate::values::registry_host::DOCKER_HUB;
 use crate::values::{credentials, duration, text, url};
 
@@ -67,7 +65,7 @@ impl Upstream {
         if let Some(source) = self.credentials.as_ref().filter(|_| is_new) {
             credentials::check_source(source).map_err(|reason| format!("credentials: {reason}"))?;
         }
-        self.check_ca(is_new).map_err(|reason| format!("ca: {reason}"))?;
+        authorities::check(self.ca.as_deref(), is_new).map_err(|reason| format!("ca: {reason}"))?;
         if self.login_url.is_some() && self.login_url().is_none() {
             return Err("login_url: expected a URL without a password, such as https://gitlab.example.com".into());
         }
@@ -98,33 +96,6 @@ impl Upstream {
             return 5;
         }
         if self.ca.is_some() || !self.min_age.is_zero() { 4 } else { 3 }
-    }
-
-    /// The certificates in `ca`, which was checked before it was stored.
-    ///
-    /// # Errors
-    /// They are not valid.
-    pub(crate) fn authorities(&self) -> reqwest::Result<Vec<Certificate>> {
-        let pem = self.ca.as_ref().and_then(|ca| Pem::parse(ca.as_bytes()).ok());
-        let found = pem.and_then(|pem| pem.certificates().ok()).unwrap_or_default();
-        found.iter().map(|found| Certificate::from_der(found)).collect()
-    }
-
-    fn check_ca(&self, is_new: bool) -> Result<(), String> {
-        let Some(ca) = &self.ca else { return Ok(()) };
-        let pem = Pem::parse(ca.as_bytes()).map_err(|invalid| invalid.to_string())?;
-        if is_new && ca.contains("PRIVATE KEY-----") {
-            return Err(
-                "remove the private key: only certificates belong here, and everyone with the permission audit \
-                        can read them"
-                    .into(),
-            );
-        }
-        let mut roots = RootCertStore::empty();
-        for found in pem.certificates().map_err(|invalid| invalid.to_string())? {
-            roots.add(found).map_err(|_| "a certificate is damaged: copy it again")?;
-        }
-        Ok(())
     }
 
     /// Its images under the names that they have here.

@@ -15,6 +15,7 @@ use super::login::{Authorization, Logins, token_url};
 use super::outages::{Outage, Outages};
 use super::response::{ANSWER_MAX, RESPONSE_TIMEOUT, accepted, read, refused, unreachable};
 use super::{Metrics, RemoteError};
+use crate::documents::authorities;
 use crate::documents::upstreams::Upstream;
 use crate::values::credentials::{DockerConfig, NoCredentials};
 
@@ -72,7 +73,7 @@ impl RemoteClient {
                     _ => attempt.follow(),
                 });
             let client = reqwest::Client::builder()
-                .tls_certs_merge(upstream.authorities()?)
+                .tls_certs_merge(authorities::certificates(upstream.ca.as_deref())?)
                 .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")))
                 .connect_timeout(CONNECT_TIMEOUT)
                 .redirect(redirects);

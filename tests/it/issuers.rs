@@ -12,6 +12,7 @@ use chaos_tests::image::Image;
 use chaos_tests::kubernetes::Kubernetes;
 use chaos_tests::process::{self, Signal};
 use chaos_tests::wait::until_ok;
+use chaos_tests::webhooks::Files;
 use chaos_tests::{ports, tools};
 use futures::StreamExt as _;
 use serde_json::{Value, json};
@@ -28,18 +29,26 @@ const FORGED: usize = 10_000;
 /// The issuer of `tests/tools/issuer`. Dropping it ends it.
 struct Issuer {
     url: String,
+    http: reqwest::Client,
     process: Child,
     folder: TempDir,
 }
 
 impl Issuer {
-    async fn start(program: PathBuf) -> Result<Self> {
+    async fn start(program: PathBuf, tls: Option<&Files>) -> Result<Self> {
         let (port, folder) = (ports::free(1)?[0], tempfile::tempdir()?);
         let log = File::create(folder.path().join("log"))?;
         let mut command = Command::new("node");
         command.arg(program).arg(port.to_string()).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let (mut scheme, mut http) = ("http", plain_http(SOON));
+        if let Some(tls) = tls {
+            command.arg(&tls.cert).arg(&tls.key);
+            let authority = reqwest::Certificate::from_pem(&fs::read(&tls.authority)?)?;
+            (scheme, http) =
+                ("https", reqwest::Client::builder().no_proxy().timeout(SOON).tls_certs_only([authority]).build()?);
+        }
         let process = process::spawn(command).context("node")?;
-        let issuer = Self { url: format!("http://127.0.0.1:{port}"), process, folder };
+        let issuer = Self { url: format!("{scheme}://127.0.0.1:{port}"), http, process, folder };
         until_ok(SOON, "the issuer answers", async || issuer.token(AUDIENCE).await).await?;
         Ok(issuer)
     }
@@ -47,7 +56,7 @@ impl Issuer {
     /// A token for `alice`.
     async fn token(&self, audience: &str) -> Result<String> {
         let form = format!("grant_type=client_credentials&resource={audience}");
-        let request = plain_http(SOON).post(format!("{}/token", self.url)).basic_auth("alice", Some("secret"));
+        let request = self.http.post(format!("{}/token", self.url)).basic_auth("alice", Some("secret"));
         let request = request.header("content-type", "application/x-www-form-urlencoded").body(form);
         let answer: Value = request.send().await?.error_for_status()?.json().await?;
         Ok(answer["access_token"].as_str().context("a token")?.to_owned())
@@ -55,7 +64,7 @@ impl Issuer {
 
     /// How often its keys were fetched.
     fn fetches(&self) -> Result<usize> {
-        Ok(fs::read_to_string(self.folder.path().join("log"))?.matches("GET /jwks").count())
+        Ok(fs::read_to_string(self.folder.path().join("log"))?.matches("GET /jwks flotilla/").count())
     }
 }
 
@@ -80,7 +89,7 @@ fn forged(token: &str, header: &Value, change: impl FnOnce(&mut Value)) -> Resul
 fn tokens_of_an_issuer_are_passwords() -> Result<()> {
     let Some([program]) = tools::find(["issuer/issuer.mjs"])? else { return Ok(()) };
     on_protected_with(&[], async |cluster, root| {
-        let mut issuer = Issuer::start(program).await?;
+        let mut issuer = Issuer::start(program, None).await?;
         let documents = format!(
             "kind: issuer
 name: corp
@@ -122,6 +131,28 @@ rules:
         root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
         bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
         alice.get("/v2/").await?.expect(&[401, 429])?;
+        Ok(())
+    })
+}
+
+#[test]
+fn an_issuer_may_have_a_private_authority() -> Result<()> {
+    let Some([program]) = tools::find(["issuer/issuer.mjs"])? else { return Ok(()) };
+    on_protected_with(&[], async |cluster, root| {
+        let folder = tempfile::tempdir()?;
+        let (own, other) = (Files::make(&folder.path().join("own"))?, Files::make(&folder.path().join("other"))?);
+        let issuer = Issuer::start(program, Some(&own)).await?;
+        // The last step shows that keys are no longer trusted once their authority is removed.
+        for (authority, status) in [(Some(&other), 503), (Some(&own), 200), (None, 503)] {
+            let mut document = json!({"kind": "issuer", "name": "corp", "url": issuer.url, "audience": AUDIENCE});
+            if let Some(files) = authority {
+                document["ca"] = fs::read_to_string(&files.authority)?.into();
+            }
+            root.apply(&document.to_string()).await?;
+            let alice = cluster.client().logged_in("anything", &issuer.token(AUDIENCE).await?);
+            alice.get("/token?service=x").await?.expect(&[status])?;
+        }
+        ensure!(issuer.fetches()? > 0, "the nodes sent no User-Agent");
         Ok(())
     })
 }
