@@ -7,12 +7,12 @@ RELEASE := $(TARGET_DIR)/release
 timed = @echo '$(1)'; start=$$(date +%s); $(1) && echo "$$(($$(date +%s) - start)) s: $(1)"
 
 .DEFAULT_GOAL := help
-.PHONY: help dev test unit check tools setup fix conformance fuzz simulate chaos bench image release pictures manifests deploy-check clean
+.PHONY: help dev test unit check tools setup fix conformance fuzz simulate chaos chaos-kubernetes bench image release pictures manifests deploy-check clean
 # Only one cargo at a time: they share a target directory, and tests start real clusters.
 .NOTPARALLEL:
 
 help: ## List the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
 dev: ## Build Flotilla and run three nodes on this machine (ARGS='--nodes 5 --port 6000')
 # With the features and the profile of the tests, so `make test` does not compile the dependencies again.
@@ -67,7 +67,7 @@ simulate: ## Run clusters in simulated time until a seed fails or you stop it (A
 
 CHAOS := cargo run --release --locked --package chaos-tests --
 
-chaos: tools ## Run all fault tests on the release build. Takes about two hours
+chaos: tools ## Run all fault tests on the release build. Takes about three hours
 # Without --workspace, the program has the features of a release.
 	cargo build --release --locked --bin flotilla
 	tests/tools/build-release 0.11.0 oldest
@@ -105,8 +105,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about two hours
 	$(CHAOS) garbage --kills
 	$(CHAOS) admission --reviews 100000 --kills 10
 	$(CHAOS) signatures
-	$(CHAOS) kubernetes
-	$(CHAOS) pod-logins
+	$(MAKE) chaos-kubernetes
 	$(CHAOS) drill --times 5
 # A program with bugs must not stay where somebody could use it.
 	cargo build --release --locked --workspace --features planted-bugs
@@ -114,6 +113,14 @@ chaos: tools ## Run all fault tests on the release build. Takes about two hours
 	$(RELEASE)/simulation planted
 	cargo build --release --locked --bin flotilla
 	$(CHAOS) planted $(TARGET_DIR)/flotilla-with-bugs
+
+SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade scaling lost-volume drain power-cut api-server pod-logins \
+	backups uninstall ipv6 random-user
+IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
+
+chaos-kubernetes: tools image ## Run the image in a real Kubernetes cluster; part of `make chaos` (SCENARIOS='drain ipv6')
+	tests/tools/build-release 0.13.0 last
+	for scenario in $(SCENARIOS); do $(CHAOS) kubernetes $$scenario --image $(IMAGE) || exit 1; done
 
 bench: ## Show where the benchmarks are documented
 	@echo 'docs/performance.md has the figures and the command for each.'

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::pods::run;
+use crate::namespaces::run;
 
 /// A file system of its own for a folder. It is unmounted when this is dropped.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! A real control plane of Kubernetes: an API server with its own etcd, the controller manager where a test needs it, and
-//! kubectl. [`crate::pods`] runs the pods.
+//! kubectl. [`crate::machines`] adds all that runs pods.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -24,15 +24,12 @@ use crate::wait::until_ok;
 const START_LIMIT: Duration = Duration::from_secs(120);
 
 /// How long a call of kubectl may take.
-const CALL_LIMIT: Duration = Duration::from_secs(60);
+const CALL_LIMIT: Duration = Duration::from_secs(240);
 
 /// What the API server asks of whoever calls it.
 const TOKEN: &str = "flotilla-test";
 
 const API_SERVER: &str = "api-server";
-
-/// Addresses of Services. They belong to the network of the pods, so that all pods reach them without a route.
-const SERVICE_ADDRESSES: &str = "10.77.255.0/24";
 
 /// All but those that need heartbeats of kubelets, or a driver for volumes.
 const CONTROLLERS: &str = "--controllers=*,-node-lifecycle-controller,-taint-eviction-controller,\
@@ -58,7 +55,7 @@ pub struct Kubernetes {
     folder: TempDir,
     kubectl: PathBuf,
     /// Where the API server listens.
-    address: SocketAddrV4,
+    address: SocketAddr,
     processes: BTreeMap<&'static str, Process>,
 }
 
@@ -82,27 +79,29 @@ impl Kubernetes {
     pub async fn start([etcd, api_server, kubectl]: [PathBuf; 3]) -> anyhow::Result<Self> {
         let port = ports::free(1)?[0];
         // The API server refuses to announce a loopback address. Nobody uses this one.
-        let advertised = ["--advertise-address", "192.0.2.1"];
+        let advertised = ["--advertise-address", "192.0.2.1", "--service-cluster-ip-range", "10.77.255.0/24"];
         // Nobody creates the ServiceAccount that every pod would need.
         let others = [&advertised[..], &["--disable-admission-plugins", "ServiceAccount"]].concat();
-        Self::launch([etcd, api_server, kubectl], SocketAddrV4::new(Ipv4Addr::LOCALHOST, port), &others).await
+        Self::launch([etcd, api_server, kubectl], (Ipv4Addr::LOCALHOST, port).into(), &[], &others).await
     }
 
-    /// [`Kubernetes::start`] at this address, with the controller manager as the fourth program.
-    ///
-    /// # Errors
-    /// As [`Kubernetes::start`].
-    pub async fn with_controllers(
-        [etcd, api_server, kubectl, manager]: [PathBuf; 4],
-        address: SocketAddrV4,
+    /// [`Kubernetes::start`] at this address, for the kubelets of these machines and this range of Services' addresses.
+    pub(crate) async fn for_machines(
+        programs: [PathBuf; 3],
+        address: SocketAddr,
+        machines: &[String],
+        services: &str,
     ) -> anyhow::Result<Self> {
-        // There is no kube-proxy, so webhooks are called at the addresses of their pods.
-        let routing = "--enable-aggregator-routing=true";
-        // Kubelets may only do what they may in a real cluster.
-        let others = [routing, "--authorization-mode=Node", "--enable-admission-plugins=NodeRestriction"];
-        let mut kubernetes = Self::launch([etcd, api_server, kubectl], address, &others).await?;
-        kubernetes.start_controllers(&manager)?;
-        Ok(kubernetes)
+        let others = [
+            &format!("--advertise-address={}", address.ip()),
+            &format!("--service-cluster-ip-range={services}"),
+            "--kubelet-preferred-address-types=InternalIP",
+            "--allow-privileged",
+            // Kubelets may only do what they may in any cluster.
+            "--authorization-mode=Node",
+            "--enable-admission-plugins=NodeRestriction",
+        ];
+        Self::launch(programs, address, machines, &others).await
     }
 
     /// Starts this program as the controller manager.
@@ -110,18 +109,23 @@ impl Kubernetes {
     /// # Errors
     /// It cannot be started.
     pub fn start_controllers(&mut self, manager: &Path) -> anyhow::Result<()> {
+        self.start_controllers_with(manager, CONTROLLERS)
+    }
+
+    pub(crate) fn start_controllers_with(&mut self, manager: &Path, option: &str) -> anyhow::Result<()> {
         let mut command = Command::new(manager);
         command.arg("--kubeconfig").arg(self.kubeconfig());
         command.arg("--service-account-private-key-file").arg(self.path("service-accounts.key"));
         // The API server issued its own certificate, and stored it with the authority.
         command.arg("--root-ca-file").arg(self.path("certificates/apiserver.crt"));
-        command.args(["--leader-elect=false", "--secure-port=0", CONTROLLERS]);
+        command.args(["--leader-elect=false", "--secure-port=0", option]);
         self.spawn("controller-manager", command)
     }
 
     async fn launch(
         [etcd, api_server, kubectl]: [PathBuf; 3],
-        address: SocketAddrV4,
+        address: SocketAddr,
+        machines: &[String],
         others: &[&str],
     ) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("flotilla-kubernetes-").tempdir()?;
@@ -130,11 +134,16 @@ impl Kubernetes {
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let path = |name: &str| kubernetes.path(name).display().to_string();
         fs::write(path("audit.yaml"), AUDIT_POLICY)?;
-        fs::write(path("tokens.csv"), format!("{TOKEN},admin,1,system:masters\n"))?;
+        let mut tokens = format!("{TOKEN},admin,1,system:masters\n");
+        for machine in machines {
+            tokens += &format!("{TOKEN}-{machine},system:node:{machine},{machine},system:nodes\n");
+            fs::write(path(&format!("{machine}.kubeconfig")), kubeconfig(address, &format!("{TOKEN}-{machine}")))?;
+        }
+        fs::write(path("tokens.csv"), tokens)?;
         let signing = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         fs::write(path("service-accounts.key"), signing.serialize_pem())?;
         fs::write(path("service-accounts.pub"), signing.public_key_pem())?;
-        fs::write(kubernetes.kubeconfig(), kubeconfig(address))?;
+        fs::write(kubernetes.kubeconfig(), kubeconfig(address, TOKEN))?;
         // Helm warns if others can read it.
         fs::set_permissions(kubernetes.kubeconfig(), Permissions::from_mode(0o600))?;
         let mut store = Command::new(etcd);
@@ -153,7 +162,7 @@ impl Kubernetes {
         server.args(["--service-account-issuer", "https://kubernetes.default.svc"]);
         // Volumes of images are on by default from Kubernetes 1.35 on.
         server.args(["--feature-gates", "ImageVolume=true"]);
-        server.args(["--service-cluster-ip-range", SERVICE_ADDRESSES, "--authorization-mode", "RBAC"]);
+        server.args(["--authorization-mode", "RBAC"]);
         server.args(["--audit-policy-file".into(), path("audit.yaml"), "--audit-log-path".into(), path("audit.log")]);
         server.args(others);
         for (name, command) in [("etcd", store), (API_SERVER, server)] {
@@ -164,7 +173,8 @@ impl Kubernetes {
         Ok(kubernetes)
     }
 
-    fn spawn(&mut self, name: &'static str, mut command: Command) -> anyhow::Result<()> {
+    /// Starts a further program of the control plane.
+    pub(crate) fn spawn(&mut self, name: &'static str, mut command: Command) -> anyhow::Result<()> {
         let log = File::create(self.path(&format!("{name}.log")))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.processes.insert(name, Process::start(command).context(name)?);
@@ -184,8 +194,14 @@ impl Kubernetes {
         Ok(())
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    /// A file in the folder with the logs and data.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
+    }
+
+    /// Keeps that folder after the end.
+    pub(crate) fn keep(&mut self) {
+        self.folder.disable_cleanup(true);
     }
 
     /// How clients reach the API server: the path of a kubeconfig.
@@ -278,12 +294,12 @@ impl Kubernetes {
     }
 }
 
-fn kubeconfig(address: SocketAddrV4) -> String {
+fn kubeconfig(address: SocketAddr, token: &str) -> String {
     // Its certificate is made at its start; the connection stays on this machine.
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: test\n\
          clusters: [{{name: test, cluster: {{server: 'https://{address}', insecure-skip-tls-verify: true}}}}]\n\
-         users: [{{name: test, user: {{token: {TOKEN}}}}}]\n\
+         users: [{{name: test, user: {{token: {token}}}}}]\n\
          contexts: [{{name: test, context: {{cluster: test, user: test}}}}]\n"
     )
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use chaos_tests::scenarios::{self, AdmissionSize, CatchUp};
+use chaos_tests::scenarios::{self, AdmissionSize, CatchUp, KubernetesChoice};
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
@@ -106,14 +106,8 @@ enum Scenario {
         #[arg(long, default_value_t = 10_000)]
         images: usize,
     },
-    /// Installs the Helm chart in a small Kubernetes cluster: rolling updates, more pods and lost disks under load.
-    Kubernetes {
-        /// Only install, roll all pods and uninstall.
-        #[arg(long)]
-        short: bool,
-    },
-    /// A real kubelet pulls private images without a Secret, with the credential provider that the Helm chart installs.
-    PodLogins,
+    /// Installs the Helm chart in a real Kubernetes cluster on this machine, and runs a scenario there.
+    Kubernetes(KubernetesChoice),
     /// One of three nodes runs the program of another architecture: leaders are killed under load, and the states agree.
     Mixed {
         /// That program, or a script that runs it with an emulator.
@@ -194,12 +188,7 @@ impl Scenario {
     fn is_enclosed(&self) -> bool {
         matches!(
             self,
-            Self::Run { .. }
-                | Self::Kubernetes { .. }
-                | Self::PodLogins
-                | Self::Crash { .. }
-                | Self::FullDisk
-                | Self::CiPushes { .. }
+            Self::Run { .. } | Self::Kubernetes(_) | Self::Crash { .. } | Self::FullDisk | Self::CiPushes { .. }
         )
     }
 }
@@ -208,6 +197,9 @@ impl Scenario {
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.scenario.is_enclosed() && !arguments.inside {
+        true if matches!(arguments.scenario, Scenario::Kubernetes(_)) => {
+            scenarios::enclosed_for_machines(std::env::args().skip(1)).await.map_err(|error| format!("{error:#}"))
+        }
         true => scenarios::enclosed(std::env::args().skip(1)).await.map_err(|error| format!("{error:#}")),
         false => {
             let seed = arguments.seed.unwrap_or_else(rand::random);
@@ -244,8 +236,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Races { times } => scenarios::races(times).await,
         Scenario::Garbage { pushes, kills } => scenarios::garbage(pushes, kills, seed).await,
         Scenario::Admission { reviews, kills } => scenarios::admission(AdmissionSize { reviews, kills }).await,
-        Scenario::Kubernetes { short } => scenarios::kubernetes(short, seed).await,
-        Scenario::PodLogins => scenarios::pod_logins().await,
+        Scenario::Kubernetes(choice) => scenarios::kubernetes(choice, seed).await,
         Scenario::Signatures { images } => scenarios::signatures(images).await,
         Scenario::Mixed { program } => scenarios::mixed(&program, seed).await,
         Scenario::Upgrade => scenarios::upgrade(seed).await,

@@ -37,3 +37,19 @@ pub async fn until_ok<T>(
         }
     }
 }
+
+/// [`until_ok`] for a probe that is too expensive to be repeated fifty times a second.
+pub async fn patiently<T>(
+    within: Duration,
+    what: &str,
+    mut probe: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    until_ok(within, what, async || {
+        let answer = probe().await;
+        if answer.is_err() {
+            tokio::time::sleep(10 * PAUSE).await;
+        }
+        answer
+    })
+    .await
+}

@@ -19,9 +19,9 @@ fn seed() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_chart_forms_a_cluster_whose_pods_roll_under_load() -> anyhow::Result<()> {
+async fn in_kubernetes_a_pod_runs_a_pushed_image_and_the_service_survives_a_dead_machine() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
-    enclosed("kubernetes --short").await
+    scenarios::enclosed_for_machines(["kubernetes", "short"].map(str::to_owned)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use chaos_tests::client::{Client, Way, http};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::{random_bytes, sha256};
-use chaos_tests::pods;
+use chaos_tests::namespaces;
 use chaos_tests::wait::until_ok;
 
 use crate::fixture::{SOON, add, each, is_error, on_cluster_with};
@@ -101,7 +101,7 @@ fn abandoned_uploads_do_not_use_up_the_open_files() -> Result<()> {
 
 #[test]
 fn abandoned_uploads_do_not_keep_the_disk_full() -> Result<()> {
-    if !pods::allowed()? {
+    if !namespaces::allowed()? {
         return Ok(());
     }
     let folder = tempfile::tempdir()?;

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::cluster::binary;
-use chaos_tests::pods;
+use chaos_tests::namespaces;
 use tempfile::TempDir;
 
 use crate::fixture::{RUNTIME, flotilla};
@@ -155,7 +155,7 @@ fn on_a_noexec_mount_of_the_kubelet_the_placeholder_is_a_link_or_the_flags_are_n
 
 #[test]
 fn a_copy_that_does_not_run_gets_no_entry() -> Result<()> {
-    if !pods::allowed()? {
+    if !namespaces::allowed()? {
         return Ok(());
     }
     // Without the mounts of the machine, those of the command count. With them, only the trial shows the problem.

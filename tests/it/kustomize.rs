@@ -1,4 +1,4 @@
-//! `deploy/kustomize`, applied to a real API server. How its pods behave is the scenario `kubernetes` of `chaos-tests`.
+//! `deploy/kustomize`, applied to a real API server. How its pods behave is the scenario `kubernetes manual` of `chaos-tests`.
 
 use anyhow::{Result, ensure};
 use chaos_tests::kubernetes::Kubernetes;

@@ -15,7 +15,7 @@ use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::{Image, random_bytes, sha256};
 use chaos_tests::process::{self, Signal};
 use chaos_tests::wait::until_ok;
-use chaos_tests::{pods, tools};
+use chaos_tests::{namespaces, tools};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpStream;
@@ -40,7 +40,7 @@ const LOSS_MAX: Duration = Duration::from_secs(3);
 #[test]
 fn containerd_pulls_whatever_happens_to_the_first_node() -> Result<()> {
     let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !pods::allowed()? {
+    if !namespaces::allowed()? {
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
@@ -57,7 +57,7 @@ fn containerd_pulls_whatever_happens_to_the_first_node() -> Result<()> {
 #[test]
 fn without_the_fallback_containerd_only_gets_what_the_mirror_serves() -> Result<()> {
     let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !pods::allowed()? {
+    if !namespaces::allowed()? {
         return Ok(());
     }
     let (folder, one_node) = (tempfile::tempdir()?, || Options { nodes: 1, ..Options::default() });

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use crate::cluster::Node;
-use crate::pods::run;
+use crate::namespaces::run;
 use crate::wait::until;
 
 const RESERVED_WITHIN: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::Context;
 
 use crate::cluster::Node;
-use crate::pods::run;
+use crate::namespaces::run;
 
 /// A slow network between nodes, in which packets queue until this is dropped.
 #[derive(Debug)]

@@ -47,7 +47,7 @@ pub use garbage::garbage;
 pub use import::import;
 pub use kill_all::kill_all;
 pub use kill_leader::{handover, kill_leader};
-pub use kubernetes::{kubernetes, pod_logins};
+pub use kubernetes::{Choice as KubernetesChoice, kubernetes};
 pub use limited_import::limited_import;
 pub use long_run::long_run;
 pub use million::million;
@@ -67,7 +67,7 @@ use anyhow::{Context as _, ensure};
 
 use crate::cluster::{Cluster, Node, program};
 use crate::disk::Disk;
-use crate::pods;
+use crate::{machines, namespaces};
 
 const MIB: u64 = 1 << 20;
 
@@ -76,11 +76,24 @@ const MIB: u64 = 1 << 20;
 /// # Errors
 /// The scenario fails, or would be skipped in CI.
 pub async fn enclosed(arguments: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
-    if !pods::allowed()? {
+    enclosed_by(&[], arguments).await
+}
+
+/// [`enclosed`], and with processes and control groups of its own, as [`machines`] need them.
+///
+/// # Errors
+/// As [`enclosed`].
+pub async fn enclosed_for_machines(arguments: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
+    enclosed_by(&machines::ENCLOSURE, arguments).await
+}
+
+async fn enclosed_by(wrapper: &[&str], arguments: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
+    if !namespaces::allowed()? {
         return Ok(());
     }
-    let arguments: Vec<_> = ["--inside".to_owned()].into_iter().chain(arguments).collect();
-    pods::enclosed(&program("chaos-tests")?, &arguments).await
+    let inner = [program("chaos-tests")?.display().to_string(), "--inside".to_owned()];
+    let words: Vec<_> = wrapper.iter().map(ToString::to_string).chain(inner).chain(arguments).collect();
+    namespaces::enclosed(words[0].as_ref(), &words[1..]).await
 }
 
 /// Gives each node a small disk of its own.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::Way;
 use chaos_tests::cluster::{Cluster, Options};
-use chaos_tests::{pods, tools};
+use chaos_tests::{namespaces, tools};
 
 use super::proxy::Behaviour;
 use super::{settings, with_upstream};
@@ -27,7 +27,7 @@ async fn mirrored(cluster: &Cluster, programs: [PathBuf; 2], folder: &Path) -> R
 #[test]
 fn a_mirror_can_require_a_login() -> Result<()> {
     let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !pods::allowed()? {
+    if !namespaces::allowed()? {
         return Ok(());
     }
     on_protected(async |cluster, admin| {
@@ -49,7 +49,7 @@ fn a_mirror_can_require_a_login() -> Result<()> {
 #[test]
 fn containerd_uses_the_cluster_as_a_mirror() -> Result<()> {
     let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !pods::allowed()? {
+    if !namespaces::allowed()? {
         return Ok(());
     }
     with_upstream(async |origin, proxy, cluster| {

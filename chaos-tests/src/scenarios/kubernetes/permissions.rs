@@ -1,16 +1,39 @@
 //! What the pods asked the API server for, compared with the permissions that they have.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use serde_json::Value;
 
+use super::installation::Installation;
 use crate::checkers::none_of;
+
+const ACCOUNT: &str = "system:serviceaccount:flotilla:flotilla";
+
+/// How many lines the audit log has.
+pub(super) fn position(on: &Installation) -> anyhow::Result<usize> {
+    Ok(on.cluster.kubernetes.audit_log()?.lines().count())
+}
+
+/// No request of the nodes was denied, outside of these lines of the audit log. Prints the permissions that they did not use.
+pub(super) async fn check(on: &Installation, except: Range<usize>) -> anyhow::Result<()> {
+    let roles = "/apis/rbac.authorization.k8s.io/v1";
+    let role = on.get(&format!("{roles}/namespaces/flotilla/roles/flotilla")).await?;
+    let cluster_role = on.get(&format!("{roles}/clusterroles/flotilla:flotilla")).await?;
+    let log = on.cluster.kubernetes.audit_log()?;
+    // The last line may be incomplete.
+    let lines = log.split_inclusive('\n').enumerate();
+    let lines = lines.filter(|(number, line)| !except.contains(number) && line.ends_with('\n'));
+    let log: String = lines.map(|(_, line)| line).collect();
+    println!("permissions that the pods did not use: {:?}", unused(&log, ACCOUNT, &[role, cluster_role])?);
+    Ok(())
+}
 
 /// Permissions in these roles that the account has not used.
 ///
 /// # Errors
 /// A request of the account was denied, or the log cannot be read.
-pub(super) fn unused(audit_log: &str, account: &str, roles: &[Value]) -> anyhow::Result<BTreeSet<String>> {
+fn unused(audit_log: &str, account: &str, roles: &[Value]) -> anyhow::Result<BTreeSet<String>> {
     let events: Vec<Value> = audit_log.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let own = || events.iter().filter(|event| event["user"]["username"] == account);
     let denied = own().filter(|event| event["responseStatus"]["code"] == 403);

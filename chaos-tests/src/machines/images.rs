@@ -1,0 +1,80 @@
+//! Images that run, made of this machine's programs and the libraries that they need.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use crate::image::{Image, OCI_MANIFEST, descriptor, sha256};
+use crate::namespaces::run;
+
+const NAME: &str = "org.opencontainers.image.ref.name";
+
+/// An image that only sleeps. Images with different notes have different digests.
+///
+/// # Errors
+/// This machine has no `sleep`.
+pub fn sleeper(note: &str) -> anyhow::Result<Image> {
+    let settings =
+        json!({"Cmd": ["sleep", "infinity"], "Env": ["PATH=/"], "StopSignal": "SIGKILL", "Labels": {"note": note}});
+    pack(Path::new("/bin/sleep"), "sleep", &[], settings)
+}
+
+/// The image of `deploy/Dockerfile`, for a program that need not be static.
+///
+/// # Errors
+/// The program cannot be read.
+pub fn flotilla(program: &Path) -> anyhow::Result<Image> {
+    let settings = json!({
+        "Entrypoint": ["/flotilla"], "Cmd": ["serve"], "User": "65532:65532",
+        "Env": ["FLOTILLA_DATA_DIR=/var/lib/flotilla", "FLOTILLA_LISTEN=0.0.0.0:5000"],
+    });
+    pack(program, "flotilla", &["/etc/ssl/certs/ca-certificates.crt"], settings)
+}
+
+fn pack(program: &Path, name: &str, others: &[&str], settings: Value) -> anyhow::Result<Image> {
+    let folder = tempfile::tempdir()?;
+    symlink(program.canonicalize().with_context(|| program.display().to_string())?, folder.path().join(name))?;
+    // It fails for a static program.
+    let libraries = run(Command::new("ldd").arg(program)).unwrap_or_default();
+    let libraries = libraries.split_whitespace().filter(|word| word.starts_with('/'));
+    let mut tar = Command::new("tar");
+    tar.args(["--create", "--dereference", "--mode=a+rX", "--directory"]).arg(folder.path());
+    let packed = tar.arg(name).args(libraries).args(others).output()?;
+    ensure!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
+    let layers = vec![Bytes::from(packed.stdout)];
+    let mut config: Value = serde_json::from_slice(&Image::of_layers(layers.clone()).blobs[0])?;
+    config["config"] = settings;
+    Ok(Image::of(config.to_string().into(), layers))
+}
+
+/// Writes an OCI archive, as `make image` does.
+///
+/// # Errors
+/// It cannot be written.
+pub fn write_archive(image: &Image, name: &str, archive: &Path) -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let blobs = folder.path().join("blobs/sha256");
+    fs::create_dir_all(&blobs)?;
+    for blob in image.blobs.iter().chain([&image.manifest]) {
+        fs::write(blobs.join(sha256(blob).trim_start_matches("sha256:")), blob)?;
+    }
+    let mut manifest = descriptor(OCI_MANIFEST, &image.manifest);
+    manifest["annotations"] = json!({NAME: name});
+    fs::write(folder.path().join("index.json"), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string())?;
+    fs::write(folder.path().join("oci-layout"), r#"{"imageLayoutVersion": "1.0.0"}"#)?;
+    let mut tar = Command::new("tar");
+    tar.arg("-cf").arg(archive).arg("-C").arg(folder.path()).args(["oci-layout", "index.json", "blobs"]);
+    run(&mut tar).map(drop)
+}
+
+/// The name of the image in an OCI archive.
+pub(super) fn name_in(archive: &Path) -> anyhow::Result<String> {
+    let index: Value = serde_json::from_str(&run(Command::new("tar").arg("-xOf").arg(archive).arg("index.json"))?)?;
+    let name = index["manifests"][0]["annotations"][NAME].as_str();
+    Ok(name.with_context(|| format!("the image in {} has no name", archive.display()))?.to_owned())
+}

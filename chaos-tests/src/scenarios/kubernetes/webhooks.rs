@@ -1,0 +1,89 @@
+//! The admission webhooks, as the API server calls them through their Service.
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+
+use super::SOON;
+use super::installation::{Installation, Login, REGISTRY};
+use crate::client::{Client, Method, Way};
+use crate::image::Image;
+use crate::wait::patiently;
+
+const POLICY: &str = "
+kind: policy
+name: test
+mode: enforce
+default: approve
+rules: [{name: pushed, images: ['flotilla.flotilla.svc:5000/**'], verb: {require: {exists: true}}}]
+";
+
+/// The kind of the configuration that denies pods.
+const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+
+/// How often it is deleted.
+const DELETIONS: u32 = 100;
+
+const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
+
+/// Forbids images that were not pushed, and waits until the API server trusts the webhooks.
+pub(super) async fn enforce(on: &Installation, login: &Login) -> anyhow::Result<()> {
+    login.client.apply(POLICY).await?;
+    login.client.push("good", "latest", &Image::random(&mut rand::rng(), &[1_000]), Way::Put).await?;
+    are_trusted(on).await
+}
+
+/// Only a denial proves it: if a webhook fails, the pod is admitted.
+pub(super) async fn are_trusted(on: &Installation) -> anyhow::Result<()> {
+    let api = on.cluster.kubernetes.client();
+    patiently(SOON, "the webhooks are trusted", async || {
+        let configuration = on.get(&format!("{CONFIGURATIONS}/flotilla")).await?;
+        ensure!(configuration["webhooks"][0]["clientConfig"]["caBundle"].is_string(), "no caBundle");
+        ensure!(!admits(&api, "bad").await?, "a forbidden pod is admitted");
+        ensure!(admits(&api, "good").await?, "a good pod is denied");
+        Ok(())
+    })
+    .await
+}
+
+/// Whether the API server would create a pod with this image. Only Flotilla may be the reason why not.
+pub(super) async fn admits(api: &Client, image: &str) -> anyhow::Result<bool> {
+    let containers = json!([{"name": "app", "image": format!("{REGISTRY}/{image}")}]);
+    let pod =
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "probe"}, "spec": {"containers": containers}});
+    let reply =
+        api.send(Method::POST, "/api/v1/namespaces/default/pods?dryRun=All", &JSON, pod.to_string().into()).await?;
+    if reply.text().contains("judge.flotilla.dev") {
+        return Ok(false);
+    }
+    reply.expect(&[201])?;
+    Ok(true)
+}
+
+/// The nodes restore their certificate in the configuration, but do not undo its deletion.
+pub(super) async fn are_kept_but_not_recreated(on: &Installation) -> anyhow::Result<()> {
+    let cleared = json!([{"op": "remove", "path": "/webhooks/0/clientConfig/caBundle"}]).to_string();
+    on.kubectl(&["patch", "validatingwebhookconfiguration", "flotilla", "--type=json", "-p", &cleared]).await?;
+    are_trusted(on).await?;
+
+    let (api, path) = (on.cluster.kubernetes.client(), format!("{CONFIGURATIONS}/flotilla"));
+    let mut configuration = on.get(&path).await?;
+    configuration["metadata"] = json!({"name": "flotilla"});
+    configuration["webhooks"][0]["clientConfig"]["caBundle"] = Value::Null;
+    for deletion in 1..=DELETIONS {
+        api.delete(&path).await?.expect(&[200])?;
+        api.get(&path).await?.expect(&[404])?;
+        if deletion < DELETIONS {
+            api.send(Method::POST, CONFIGURATIONS, &JSON, configuration.to_string().into()).await?.expect(&[201])?;
+        }
+    }
+    // The leader restores this, so it has looked at everything since the last deletion.
+    on.kubectl(&["patch", "configmap", "flotilla-cluster", "-p", r#"{"data": {"ca.crt": "none"}}"#]).await?;
+    patiently(SOON, "the authority is in the ConfigMap again", async || {
+        let map = on.get("/api/v1/namespaces/flotilla/configmaps/flotilla-cluster").await?;
+        ensure!(map["data"]["ca.crt"] != "none", "{map}");
+        Ok(())
+    })
+    .await?;
+    api.get(&path).await?.expect(&[404])?;
+    Ok(())
+}
