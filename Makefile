@@ -115,10 +115,11 @@ chaos: tools ## Run all fault tests on the release build. Takes about three hour
 	$(CHAOS) planted $(TARGET_DIR)/flotilla-with-bugs
 
 SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade scaling lost-volume drain power-cut api-server pod-logins \
-	backups uninstall ipv6 random-user
+	backups uninstall manual ipv6 random-user
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 
 chaos-kubernetes: tools image ## Run the image in a real Kubernetes cluster; part of `make chaos` (SCENARIOS='drain ipv6')
+	cargo build --release --locked --bin flotilla
 	tests/tools/build-release 0.13.0 last
 	for scenario in $(SCENARIOS); do $(CHAOS) kubernetes $$scenario --image $(IMAGE) || exit 1; done
 

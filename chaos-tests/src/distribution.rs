@@ -1,6 +1,7 @@
 //! The registry of the distribution project, which Debian packages as `docker-registry`.
 
 use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -28,14 +29,22 @@ impl Distribution {
     /// # Errors
     /// Its settings cannot be written.
     pub fn new(program: &Path, folder: &Path) -> anyhow::Result<Self> {
-        let (port, settings) = (ports::free(1)?[0], folder.with_extension("yml"));
+        Self::at(program, folder, (Ipv4Addr::LOCALHOST, ports::free(1)?[0]).into())
+    }
+
+    /// [`Distribution::new`] at this address.
+    ///
+    /// # Errors
+    /// Its settings cannot be written.
+    pub fn at(program: &Path, folder: &Path, address: SocketAddr) -> anyhow::Result<Self> {
+        let settings = folder.with_extension("yml");
         let text = format!(
             "version: 0.1\nlog: {{level: error, accesslog: {{disabled: true}}}}\n\
-             storage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '127.0.0.1:{port}'}}\n",
+             storage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'}}\n",
             folder.display()
         );
         fs::write(&settings, text)?;
-        let url = format!("http://127.0.0.1:{port}");
+        let url = format!("http://{address}");
         Ok(Self { program: program.to_owned(), settings, url, process: None })
     }
 

@@ -41,7 +41,9 @@ pub(super) async fn lost_volume(on: &Installation) -> anyhow::Result<()> {
     load.during("lose a volume", lose_one(on, &login.client)).await?;
     load.end().await?.is_on_every_pod(on, &login).await?;
     on.none_restarted().await?;
-    say("lose all volumes", lose_all(on, &login)).await?;
+    say("lose all volumes", lose_all_volumes(on, &login)).await?;
+    on.kubectl(&["delete", "configmap", "flotilla-cluster"]).await?;
+    say("begin with an empty registry", on.rolled_out()).await?;
     permissions::check(on, 0..0).await
 }
 
@@ -58,7 +60,7 @@ async fn lose_one(on: &Installation, client: &Client) -> anyhow::Result<()> {
 }
 
 /// Empty nodes must not hide that all images are lost.
-async fn lose_all(on: &Installation, login: &Login) -> anyhow::Result<()> {
+pub(super) async fn lose_all_volumes(on: &Installation, login: &Login) -> anyhow::Result<()> {
     on.kubectl(&["scale", "statefulset/flotilla", "--replicas=0"]).await?;
     on.has_no_pods("flotilla").await?;
     on.kubectl(&["delete", "pvc", "--all"]).await?;
@@ -71,9 +73,7 @@ async fn lose_all(on: &Installation, login: &Login) -> anyhow::Result<()> {
         ensure!(reasons.contains("had a cluster before"), "{reasons}");
         Ok(())
     })
-    .await?;
-    on.kubectl(&["delete", "configmap", "flotilla-cluster"]).await?;
-    on.rolled_out().await
+    .await
 }
 
 /// All pods get new addresses. The webhooks deny all pods while they do not answer, which must not block the start.

@@ -147,7 +147,7 @@ impl Installation {
         self.log_in(login.password).await
     }
 
-    async fn log_in(&self, password: String) -> anyhow::Result<Login> {
+    pub(super) async fn log_in(&self, password: String) -> anyhow::Result<Login> {
         let authority = self.flotilla(&["ca"]).await?;
         let service = self.get("/api/v1/namespaces/flotilla/services/flotilla").await?;
         let client = client(&authority, &password, &service["spec"]["clusterIP"])?;

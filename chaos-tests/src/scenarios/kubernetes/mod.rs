@@ -5,6 +5,7 @@ mod dead_machine;
 mod faults;
 mod installation;
 mod load;
+mod manual;
 mod operations;
 mod permissions;
 mod platforms;
@@ -59,6 +60,8 @@ enum Scenario {
     Backups,
     /// Uninstalling leaves nothing on the machines, and installing again brings the images back.
     Uninstall,
+    /// The commands in `docs/install` work.
+    Manual,
     /// Machines, pods and Services only have IPv6 addresses.
     Ipv6,
     /// The pods get a user id as from OpenShift.
@@ -96,6 +99,7 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>) 
         Scenario::PodLogins => pod_logins::pod_logins(on).await,
         Scenario::Backups => backups::backups(on).await,
         Scenario::Uninstall => operations::uninstall(on).await,
+        Scenario::Manual => manual::manual(on).await,
         Scenario::Ipv6 => platforms::ipv6(on).await,
         Scenario::RandomUser => platforms::random_user(on).await,
     }

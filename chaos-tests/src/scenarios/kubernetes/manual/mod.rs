@@ -1,0 +1,170 @@
+//! Runs the commands in `docs/install`, as they stand on the pages. The code here does what the text between them says.
+//!
+//! A new command in a known section is run with it. One in a new section fails the scenario until it is added here.
+
+mod commands;
+mod reader;
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+
+use super::installation::{Installation, Login, is_healthy};
+use super::{SOON, faults, pod_logins};
+use crate::client::Way;
+use crate::distribution::Distribution;
+use crate::machines::{images, is_ready};
+use crate::namespaces::run;
+use crate::tools;
+use crate::wait::patiently;
+use reader::Reader;
+
+/// How the commands begin that are left out, and why.
+const CANNOT_RUN: [(&str, &str); 6] = [
+    ("make image", "its result is the input of this scenario"),
+    ("kind ", "it downloads the image of its machines"),
+    ("minikube ", "it downloads the image of its machines"),
+    ("curl -sfL https://get.k3s.io", "it downloads k3s"),
+    ("export KUBECONFIG=/etc/rancher/k3s", "it needs k3s"),
+    ("sudo k3s ", "it needs k3s"),
+];
+
+const UPGRADE: &str = "helm upgrade flotilla deploy/chart -n flotilla -f flotilla.yaml";
+
+pub(super) async fn manual(on: &Installation) -> anyhow::Result<()> {
+    let Some(_other) = other_registry(on).await? else { return Ok(()) };
+    let mut reader = Reader::new(on, &CANNOT_RUN)?;
+    quick_start(on, &mut reader).await?;
+    let login = install_with_helm(on, &mut reader).await?;
+    let_pods_pull(on, &mut reader, &login).await?;
+    change_values(on, &mut reader).await?;
+    operate(on, &mut reader, login).await?;
+    reader.section("helm.md#Uninstall").await?;
+    install_with_kubectl(on, &mut reader).await?;
+    reader.finish()
+}
+
+/// `other.example.com`, for the reader and the machines. It also has the images that the manual takes from Docker Hub.
+async fn other_registry(on: &Installation) -> anyhow::Result<Option<Distribution>> {
+    let Some([program]) = tools::find(["docker-registry"])? else { return Ok(None) };
+    let mut registry = Distribution::at(&program, &on.cluster.path("other"), (on.cluster.address, 80).into())?;
+    registry.start().await?;
+    for (repository, tag) in [("library/nginx", "alpine"), ("library/alpine", "3")] {
+        registry.client().push(repository, tag, &images::sleeper(repository)?, Way::Put).await?;
+    }
+    let hosts = on.cluster.path("hosts");
+    fs::write(&hosts, format!("127.0.0.1 localhost\n{} other.example.com\n", on.cluster.address))?;
+    run(Command::new("mount").arg("--bind").arg(hosts).arg("/etc/hosts"))?;
+    for machine in &on.cluster.all {
+        let directory = machine.file("/etc/containerd/certs.d/other.example.com")?;
+        fs::create_dir_all(&directory)?;
+        fs::write(directory.join("hosts.toml"), format!("server = \"{}\"\n", registry.url))?;
+    }
+    Ok(Some(registry))
+}
+
+async fn quick_start(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+    reader.section("quick.md#3. Install Flotilla").await?;
+    reader.section("quick.md#4. Push an image and run it").await?;
+    reader.background = None;
+    on.uninstall().await?;
+    reader.shell("kubectl delete pod/web namespace/flotilla").await.map(drop)
+}
+
+async fn install_with_helm(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Result<Login> {
+    reader.only("helm.md#Install", &["kubectl create namespace", "kubectl label namespace"]).await?;
+    reader.section("helm.md#Clients outside the cluster").await?;
+    let said = reader.section("helm.md#Install").await?;
+    let password = said.lines().find_map(|line| line.strip_prefix("password: ")).context("no password")?;
+    reader.placeholders.push(("PASSWORD", password.to_owned()));
+    on.machines_are_set_up().await?;
+    on.log_in(password.to_owned()).await
+}
+
+async fn let_pods_pull(on: &Installation, reader: &mut Reader<'_>, login: &Login) -> anyhow::Result<()> {
+    login.client.push("prod/app", "v1", &images::sleeper("app")?, Way::Put).await?;
+    let said = on.flotilla(&["robot", "add", "robot"]).await?;
+    let token = said.split_whitespace().find(|word| word.starts_with("flotilla-robot-")).context("no token")?;
+    login.client.apply("kind: access\nrules: [{who: ['robot:robot'], may: pull, repositories: ['**']}]").await?;
+    reader.placeholders.push(("TOKEN", token.to_owned()));
+    // The kubelets have no plugin yet, so only the Secret can be the reason why this pod runs.
+    reader.section("pod-logins.md#With a pull secret").await?;
+    on.run_pod("default", &on.cluster.all[0], "prod/app:v1").await?.map_err(anyhow::Error::msg)?;
+    reader.shell("kubectl delete secret flotilla").await?;
+
+    pod_logins::activate(on).await?;
+    reader.section("helm.md#Push a first image").await?;
+    reader.background = None;
+    reader.section("pod-logins.md#2. Restart the kubelets").await?;
+    for pod in ["alpine", "app"] {
+        patiently(SOON, &format!("the pod {pod} runs"), async || {
+            let pod = on.get(&format!("/api/v1/namespaces/default/pods/{pod}")).await?;
+            ensure!(is_ready(&pod), "{}", pod["status"]);
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+async fn change_values(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+    reader.append("flotilla.yaml", "admission:\n  enabled: true")?;
+    reader.section("helm.md#Change values").await?;
+    on.rolled_out().await?;
+    reader.section("cold-start.md#Images").await?;
+    reader.section("cold-start.md#If the cluster does not come back").await?;
+    reader.append("flotilla.yaml", "  excludedNamespaces: [calico-system]")?;
+    reader.section("cold-start.md#Remove the webhook").await?;
+    let webhooks = on.kubectl(&["get", "validatingwebhookconfiguration", "flotilla", "-o=yaml"]).await?;
+    ensure!(webhooks.contains("calico-system"), "{webhooks}");
+    reader.shell("cp certs/ca.crt .").await?;
+    reader.append("flotilla.yaml", "caBundle: {configMap: company-ca}")?;
+    reader.section("helm.md#Private certificate authorities").await?;
+    on.rolled_out().await
+}
+
+async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> anyhow::Result<()> {
+    reader.shell(&format!("{UPGRADE} --set replicas=5")).await?;
+    on.rolled_out().await?;
+    is_healthy(&login.client, 5).await?;
+    reader.append("flotilla.yaml", "storage: {size: 100Gi}")?;
+    reader.section("operate.md#Scale up and down").await?;
+    on.rolled_out().await?;
+    is_healthy(&login.client, 3).await?;
+
+    let lost_disk = "operate.md#Replace a lost disk";
+    reader.only(lost_disk, &["kubectl delete pvc", "kubectl delete pod", "kubectl exec"]).await?;
+    on.rolled_out().await?;
+    let before = is_healthy(&login.client, 3).await?.nodes.remove(0).secret;
+
+    let rotation = "operate.md#Rotate the secret";
+    reader.shell("flotilla secret new | sed -n 1p >> cluster.secret").await?;
+    reader.only(rotation, &["kubectl create secret", "kubectl exec"]).await?;
+    patiently(2 * SOON, "all nodes have the new secret", async || {
+        let status = is_healthy(&login.client, 3).await?;
+        ensure!(status.nodes.iter().all(|member| member.secret != before), "{status:?}");
+        Ok(())
+    })
+    .await?;
+    on.kubectl(&["delete", "secret", "flotilla-secret"]).await?;
+    reader.section(rotation).await?;
+    on.rolled_out().await?;
+    let login = on.log_in_again(login).await?;
+    login.client.manifest("team/alpine", "3").await?.expect(&[200])?;
+
+    faults::lose_all_volumes(on, &login).await?;
+    reader.section(lost_disk).await?;
+    on.rolled_out().await
+}
+
+async fn install_with_kubectl(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+    reader.section("kustomize.md#Install").await?;
+    reader.only("kustomize.md#Uninstall", &["kubectl delete statefulset"]).await?;
+    on.has_no_pods("flotilla").await?;
+    reader.shell("kubectl apply -k mine").await?;
+    on.rolled_out().await?;
+    let users = on.flotilla(&["user", "list"]).await?;
+    ensure!(users.contains("alice"), "the nodes have lost their data: {users}");
+    reader.section("kustomize.md#Uninstall").await.map(drop)
+}
