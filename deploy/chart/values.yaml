@@ -184,7 +184,7 @@ podSecurityContext:
 # For their containers. Unless you override it, they have a read-only root, no capabilities and no privilege escalation
 securityContext: {}
 
-# Labels for all objects of the chart and for their pods, but not for volumes
+# Labels for all objects of the chart, and for the pods of the nodes and of backups. Volumes do not get them
 commonLabels: {}
 
 # The remaining values are for the pods of the nodes
