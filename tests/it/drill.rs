@@ -1,12 +1,15 @@
 //! `flotilla drill`: a failure of a `flotilla dev` cluster rehearsed under load.
 
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::client::Client;
 use chaos_tests::cluster::{Node, binary};
 use chaos_tests::dev::{Dev, free_base};
 use serde_json::Value;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::access::on_protected;
 use crate::fixture::{add, flotilla};
@@ -110,6 +113,51 @@ rules:
     })
 }
 
+/// The other two nodes would serve every request, but clients of this address never reach them.
+#[test]
+fn a_drill_through_the_url_counts_the_requests_that_hang_there() -> Result<()> {
+    on_protected(async |cluster, root| {
+        let (url, connections) = counting_relay(&cluster.node(0).url).await?;
+        let login = format!("tester:{}", add(cluster, &["user", "add", "tester", "--admin"]).await?);
+        let node = cluster.node(0).pid().context("its process")?;
+        let hang = format!("kill -STOP {node}; sleep 8; kill -CONT {node}");
+        let options = ["--through-url", "--json", "--user", &login, "--duration=1s", "--objective=failed-requests=0"];
+        let [report, _] = drill(&url, &[&options[..], &["--", "sh", "-c", &hang]].concat(), 1).await?;
+
+        let report: Value = serde_json::from_str(&report)?;
+        let count = |path: &str| report.pointer(path).and_then(Value::as_f64).unwrap_or(-1.0);
+        ensure!(report["problems"] == serde_json::json!([]), "{report:#}");
+        ensure!(
+            report["objectives"][0]["met"] == false && report["objectives"][1]["name"] == "failing-for",
+            "{report:#}"
+        );
+        // Five clients that waited for their requests would only see one of them time out each.
+        ensure!(count("/requests/failed") > 10.0 && count("/requests/failing_for_ms") > 0.0, "{report:#}");
+        ensure!(count("/requests/periods/0/first_at_ms") + 1_000.0 < count("/troubles/0/at_ms"), "{report:#}");
+        ensure!(count("/read_back/pushes") > 0.0 && count("/read_back/lost") == 0.0, "{report:#}");
+        // Reading a push back takes four requests.
+        let requests = count("/requests/sent") + 4.0 * count("/read_back/pushes");
+        let connections = connections.load(Ordering::Relaxed);
+        ensure!(connections as f64 >= requests, "only {connections} connections: {report:#}");
+        nothing_left(std::slice::from_ref(root), report["run"].as_str().context("run")?).await
+    })
+}
+
+/// Another address of a node, and the number of connections to it.
+async fn counting_relay(node: &str) -> Result<(String, Arc<AtomicU64>)> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let (url, connections) = (format!("http://{}", listener.local_addr()?), Arc::new(AtomicU64::new(0)));
+    let (node, counted) = (node.replace("http://", ""), Arc::clone(&connections));
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            counted.fetch_add(1, Ordering::Relaxed);
+            let connecting = TcpStream::connect(node.clone());
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut connecting.await?).await });
+        }
+    });
+    Ok((url, connections))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_disk_is_replaced_and_a_node_that_runs_keeps_its_data() -> Result<()> {
     let folder = tempfile::tempdir()?;
@@ -135,7 +183,9 @@ async fn a_lost_disk_is_replaced_and_a_node_that_runs_keeps_its_data() -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_be_run_ends_with_2_and_the_reason() -> Result<()> {
     let nowhere = format!("http://127.0.0.1:{}", free_base()?);
-    let cases: [(&[&str], &str); 4] = [
+    let cases: [(&[&str], &str); 6] = [
+        (&["--objective", "failing-for=5s", "--", "true"], "only measured with --through-url"),
+        (&["--through-url", "--url", &nowhere, "--", "true"], "exactly one address"),
         (&["--", "true"], "(connection refused)"),
         (&["--objective", "gap=1s", "--", "true"], "push-gap, pull-gap"),
         (&["--objective", "lost=0", "--objective", "lost=1", "--", "true"], "given twice"),

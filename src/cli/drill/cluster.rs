@@ -6,7 +6,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::failover::FailoverClient;
+use super::failover::{FailoverClient, Mode};
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::cli::api::Node;
 use crate::health::members::Role;
@@ -22,14 +22,16 @@ pub(super) struct Observer {
 
 impl Observer {
     /// Uses all members if their advertised URLs can be reached from here, and otherwise the nodes from the command
-    /// line.
+    /// line. With [`Mode::ThroughUrl`], it never uses the members: whichever node responds reports on all of them.
     ///
     /// # Errors
     /// No node answers, or the user may not see the state of the cluster.
-    pub(super) async fn new(named: &Node) -> anyhow::Result<Self> {
+    pub(super) async fn new(named: &Node, mode: Mode) -> anyhow::Result<Self> {
         let (status, _): (ClusterStatus, _) = named.get("/api/v1/cluster").await?;
         let members = status.nodes.iter().map(|member| (member.name.as_str(), member.url.as_str()));
-        if let Ok(registry) = FailoverClient::new(members, named) {
+        if mode == Mode::Members
+            && let Ok(registry) = FailoverClient::new(members, named, mode)
+        {
             let members = Self { registry };
             let are_members = timeout(ANSWER_WITHIN, members.registry.is_in(&status.cluster_id)).await;
             if are_members == Ok(true) && members.statuses().await.iter().all(Result::is_ok) {
@@ -37,7 +39,7 @@ impl Observer {
             }
         }
         let nodes = named.urls().iter().map(|url| (url.authority(), url.as_str()));
-        Ok(Self { registry: FailoverClient::new(nodes, named)? })
+        Ok(Self { registry: FailoverClient::new(nodes, named, mode)? })
     }
 
     /// Waits until every node reports a healthy cluster. Returns the number of voters.

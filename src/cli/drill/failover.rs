@@ -1,24 +1,38 @@
 //! The client of a drill. Like containerd with its mirrors, it sends a request to the next node if one does not serve
-//! it.
+//! it. With `--through-url`, it has a single address, so every failed request fails its operation.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use bytes::Bytes;
 use parking_lot::Mutex;
-use registry_client::image::{Image, OCI_MANIFEST};
+use registry_client::image::{Image, OCI_MANIFEST, sha256};
 use registry_client::{Client, Outcome, Reply, RequestError, Way};
 use reqwest::Url;
 
+use super::requests::RequestTally;
 use crate::cli::api::Node;
 
 /// During an election, a node may hold a request for ten seconds before it responds.
 const REQUEST_WITHIN: Duration = Duration::from_secs(12);
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// The time limit of a request through the URL, with its connection. An election fits into it. Whatever takes longer is
+/// an outage for a user, even if it succeeds in the end.
+const THROUGH_URL_WITHIN: Duration = Duration::from_secs(5);
 /// How long to log in with the same header. A proof of the cluster secret is valid for a minute.
 const LOGIN_FOR: Duration = Duration::from_secs(20);
 /// Larger than any expected response.
 const BODY_MAX_BYTES: usize = 1 << 20;
+
+/// Where a drill sends its requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// To all members, over connections that stay open.
+    Members,
+    /// To the address that clients use, each on a new connection.
+    ThroughUrl,
+}
 
 /// Why an operation was not acknowledged.
 #[derive(Clone, Debug)]
@@ -48,11 +62,18 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    fn new(name: &str, url: &str, login: &Node) -> anyhow::Result<Self> {
+    fn new(name: &str, url: &str, login: &Node, mode: Mode) -> anyhow::Result<Self> {
         let base = url.trim_end_matches('/').to_owned();
         let url: Url = url.parse().with_context(|| format!("the URL of {name} is {url:?}"))?;
-        let http = login.client_for(&url)?.connect_timeout(CONNECT_WITHIN).build()?;
-        let anonymous = Client::over(http, vec![base]).with_timeout(REQUEST_WITHIN).with_body_limit(BODY_MAX_BYTES);
+        let http = login.client_for(&url)?;
+        let (http, within) = match mode {
+            Mode::Members => (http.connect_timeout(CONNECT_WITHIN), REQUEST_WITHIN),
+            // A Service chooses a node for each connection, so one that stays open would hide a dead node.
+            Mode::ThroughUrl => {
+                (http.connect_timeout(THROUGH_URL_WITHIN).pool_max_idle_per_host(0), THROUGH_URL_WITHIN)
+            }
+        };
+        let anonymous = Client::over(http.build()?, vec![base]).with_timeout(within).with_body_limit(BODY_MAX_BYTES);
         Ok(Self { name: name.to_owned(), url, anonymous, login: login.clone(), logged_in: Mutex::default() })
     }
 
@@ -75,13 +96,28 @@ impl Endpoint {
 #[derive(Clone, Debug)]
 pub(super) struct FailoverClient {
     nodes: Vec<Arc<Endpoint>>,
+    pub(super) mode: Mode,
+    tally: Option<Arc<Mutex<RequestTally>>>,
 }
 
 impl FailoverClient {
     /// A client of nodes, given by name and URL. It logs in like `login`, if that has sent a request that needed it.
-    pub(super) fn new<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>, login: &Node) -> anyhow::Result<Self> {
-        let nodes = nodes.map(|(name, url)| Endpoint::new(name, url, login).map(Arc::new));
-        Ok(Self { nodes: nodes.collect::<anyhow::Result<_>>().context("cannot create an HTTP client")? })
+    pub(super) fn new<'a>(
+        nodes: impl Iterator<Item = (&'a str, &'a str)>,
+        login: &Node,
+        mode: Mode,
+    ) -> anyhow::Result<Self> {
+        let nodes = nodes.map(|(name, url)| Endpoint::new(name, url, login, mode).map(Arc::new));
+        Ok(Self {
+            nodes: nodes.collect::<anyhow::Result<_>>().context("cannot create an HTTP client")?,
+            mode,
+            tally: None,
+        })
+    }
+
+    /// The same client, which adds its requests to the tally.
+    pub(super) fn counted_in(self, tally: Option<Arc<Mutex<RequestTally>>>) -> Self {
+        Self { tally, ..self }
     }
 
     pub(super) fn nodes(&self) -> &[Arc<Endpoint>] {
@@ -90,20 +126,39 @@ impl FailoverClient {
 
     /// A client for a single node.
     pub(super) fn only(&self, node: usize) -> Self {
-        Self { nodes: self.nodes.get(node).cloned().into_iter().collect() }
+        Self { nodes: self.nodes.get(node).cloned().into_iter().collect(), ..self.clone() }
     }
 
     /// Pushes the blobs and the manifest. Returns whether the acknowledgement is disputed.
     pub(super) async fn push(&self, first: usize, place: &TagName, image: &Image) -> Result<bool, Trouble> {
         for blob in &image.blobs {
-            // An upload session belongs to one node. If it breaks, a new upload starts at the next node.
-            let upload = |client: Client| async move {
-                let pushed = client.push_blob(&place.repository, blob, Way::Put).await;
-                pushed.map_err(|error| RequestError::BeforeTheName(Box::new(error)))
-            };
-            self.send(first, upload).await?;
+            let uploaded = self.upload(first, &place.repository, blob).await;
+            // Without its manifest, a push has no effect.
+            uploaded.map_err(|trouble| Trouble { outcome: Outcome::Failed, ..trouble })?;
         }
         self.put_manifest(first, place, image).await
+    }
+
+    async fn upload(&self, first: usize, repository: &str, blob: &Bytes) -> Result<(), Trouble> {
+        match self.mode {
+            // An upload session belongs to one node. If it breaks, a new upload starts at the next node.
+            Mode::Members => {
+                let upload = |client: Client| async move {
+                    let pushed = client.push_blob(repository, blob, Way::Put).await;
+                    pushed.map_err(|error| RequestError::BeforeTheName(Box::new(error)))
+                };
+                self.send(first, upload).await.map(drop)
+            }
+            // Each of the two requests is counted, with its own start.
+            Mode::ThroughUrl => {
+                let open = |client: Client| async move { client.open_upload(repository).await };
+                let (location, digest) = (&self.send(first, open).await?.0, &sha256(blob));
+                let close = |client: Client| async move {
+                    client.close_upload(location, digest, blob.clone()).await?.expect(&[201])
+                };
+                self.send(first, close).await.map(drop)
+            }
+        }
     }
 
     /// Points the tag at the manifest. Returns whether the acknowledgement is disputed.
@@ -167,9 +222,22 @@ impl FailoverClient {
         read.map(|(answer, _)| answer).map_err(|trouble| Trouble { outcome: Outcome::Failed, ..trouble })
     }
 
+    /// Like [`Self::try_each`], and counts the request.
+    async fn send<T, F>(&self, first: usize, request: impl Fn(Client) -> F) -> Result<(T, bool), Trouble>
+    where
+        F: Future<Output = Result<T, RequestError>>,
+    {
+        let began = Instant::now();
+        let sent = self.try_each(first, request).await;
+        if let Some(tally) = &self.tally {
+            tally.lock().add(began, began.elapsed(), sent.is_ok());
+        }
+        sent
+    }
+
     /// Sends a request to one node after another, until one of them serves or refuses it. Also returns whether the
     /// response is disputed: an earlier attempt may still take effect later, and then it is no longer true.
-    async fn send<T, F>(&self, first: usize, request: impl Fn(Client) -> F) -> Result<(T, bool), Trouble>
+    async fn try_each<T, F>(&self, first: usize, request: impl Fn(Client) -> F) -> Result<(T, bool), Trouble>
     where
         F: Future<Output = Result<T, RequestError>>,
     {
@@ -235,7 +303,7 @@ mod tests {
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Nothing listens on these ports.
         let nodes = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:2"), ("n3", "http://127.0.0.1:3")];
-        FailoverClient::new(nodes.into_iter(), &Node::default()).expect("a client")
+        FailoverClient::new(nodes.into_iter(), &Node::default(), Mode::Members).expect("a client")
     }
 
     #[test]

@@ -106,7 +106,7 @@ impl Figures {
         self.phase = phase;
     }
 
-    /// Ends the measurement of gaps.
+    /// Ends the measurement of gaps, unless it has ended already.
     pub(super) fn close(&mut self, now: Duration) {
         self.push_gap.close(now);
         self.pull_gap.close(now);
@@ -241,16 +241,17 @@ fn attributed(begun: Phase, ended: Phase) -> Option<usize> {
 struct GapWatch {
     last: Duration,
     longest: Gap,
+    is_closed: bool,
 }
 
 impl GapWatch {
     fn open(&mut self, now: Duration) {
-        *self = Self { last: now, longest: Gap::default() };
+        *self = Self { last: now, ..Self::default() };
     }
 
     fn success(&mut self, now: Duration) {
         let length_ms = millis(now.saturating_sub(self.last));
-        if length_ms > self.longest.longest_ms {
+        if !self.is_closed && length_ms > self.longest.longest_ms {
             self.longest = Gap { longest_ms: length_ms, began_at_ms: millis(self.last) };
         }
         self.last = now;
@@ -258,6 +259,7 @@ impl GapWatch {
 
     fn close(&mut self, now: Duration) {
         self.success(now);
+        self.is_closed = true;
     }
 }
 
@@ -288,6 +290,7 @@ mod tests {
         pushed(&mut figures, &[2_600]);
         assert_eq!(figures.gaps().0, Gap { longest_ms: 2_000.0, began_at_ms: 600.0 });
         figures.close(at(9_000));
+        figures.close(at(99_000));
         assert_eq!(figures.gaps().0, Gap { longest_ms: 6_400.0, began_at_ms: 2_600.0 });
         assert_eq!(figures.gaps().1, Gap { longest_ms: 8_900.0, began_at_ms: 100.0 }, "nothing was pulled");
     }

@@ -1,4 +1,5 @@
-//! The load of a drill: clients that push, pull, list and move a tag, each at a constant rate.
+//! The load of a drill: clients that push, pull, list and move a tag, each at a constant rate. With
+//! `--through-url`, they do not wait for an operation to end before they start the next.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -13,15 +14,21 @@ use rand::{Rng, SeedableRng as _};
 use registry_client::Outcome;
 use registry_client::image::{Image, random_bytes, sha256};
 use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
 
-use super::failover::{FailoverClient, Pull, TagName, Trouble};
+use super::failover::{FailoverClient, Mode, Pull, TagName, Trouble};
 use super::figures::{Figures, OperationKind, Phase};
 use super::ledger::{Ledger, Pushed};
 use super::moving_tag::MovingTag;
+use super::requests::RequestTally;
 
 const PUSHERS: usize = 4;
 const PULLERS: usize = 3;
 const READERS: usize = 2;
+
+/// The most operations that one client has in progress with `--through-url`. The time limit of requests keeps it below
+/// that: a push has five requests of up to 5 s, and four pushes start each second.
+const IN_PROGRESS_MAX: usize = 128;
 
 /// More than 12 KiB, so that the nodes store the layer as a file and not in their state.
 const LAYER_BYTES: usize = 64 * 1024;
@@ -39,6 +46,8 @@ pub(super) struct Rehearsal {
     pub(super) registry: FailoverClient,
     began: Instant,
     pub(super) figures: Mutex<Figures>,
+    /// Only with `--through-url`.
+    pub(super) requests: Option<Arc<Mutex<RequestTally>>>,
     pub(super) ledger: Mutex<Ledger>,
     pub(super) tag: Mutex<MovingTag>,
 }
@@ -70,10 +79,13 @@ enum Operation {
 
 impl Rehearsal {
     pub(super) fn begin(registry: FailoverClient) -> Self {
+        let began = Instant::now();
+        let requests = (registry.mode == Mode::ThroughUrl).then(|| Arc::new(Mutex::new(RequestTally::new(began))));
         Self {
             run: format!("{:08x}", rand::random::<u32>()),
-            registry,
-            began: Instant::now(),
+            registry: registry.counted_in(requests.clone()),
+            began,
+            requests,
             figures: Mutex::new(Figures::new()),
             ledger: Mutex::default(),
             tag: Mutex::default(),
@@ -94,6 +106,17 @@ impl Rehearsal {
     /// Starts the next phase.
     pub(super) fn enter(&self, phase: Phase) {
         self.figures.lock().enter(phase, self.now());
+        if let (Phase::Before, Some(requests)) = (phase, &self.requests) {
+            requests.lock().open(Instant::now());
+        }
+    }
+
+    /// Ends the measurement.
+    pub(super) fn close(&self) {
+        self.figures.lock().close(self.now());
+        if let Some(requests) = &self.requests {
+            requests.lock().close();
+        }
     }
 
     /// The full name of a repository of this drill.
@@ -110,9 +133,17 @@ impl Rehearsal {
         repositories
     }
 
+    /// # Errors
+    /// More pushes could not be checked.
+    fn require_room(&self) -> anyhow::Result<()> {
+        let is_full = self.ledger.lock().is_full() || self.tag.lock().is_full();
+        anyhow::ensure!(!is_full, "the drill has reached the maximum number of pushes");
+        Ok(())
+    }
+
     /// Performs one operation and records its outcome.
-    async fn perform(&self, operation: &Operation, random: &mut StdRng) {
-        let first = random.random_range(0..self.registry.nodes().len().max(1));
+    async fn perform(&self, operation: &Operation) {
+        let first = rand::random_range(0..self.registry.nodes().len().max(1));
         let begun = self.figures.lock().begin(self.now());
         let done = tokio::time::timeout(OPERATION_WITHIN, self.ask(operation, first)).await;
         let done = done.unwrap_or_else(|_| Err(given_up(operation)));
@@ -144,10 +175,12 @@ impl Rehearsal {
     async fn move_tag(&self, first: usize, image: &Image) -> Result<bool, Trouble> {
         let place = TagName { repository: self.repository(MOVING), tag: MOVING.to_owned() };
         self.tag.lock().sent(image.digest.clone());
-        match self.registry.put_manifest(first, &place, image).await {
-            // The first version also needs its blobs.
-            Err(trouble) if trouble.outcome == Outcome::Failed => self.registry.push(first, &place, image).await,
-            other => other,
+        // All versions have the same blobs.
+        let has_blobs = self.tag.lock().floor().is_some();
+        if has_blobs {
+            self.registry.put_manifest(first, &place, image).await
+        } else {
+            self.registry.push(first, &place, image).await
         }
     }
 
@@ -159,6 +192,7 @@ impl Rehearsal {
         let (shown, warned) = match read {
             Ok(reply) => (Some(sha256(&reply.body)), reply.header("warning").is_some()),
             Err(trouble) if trouble.status == Some(404) => (None, false),
+            Err(trouble) if self.registry.mode == Mode::ThroughUrl => return Err(trouble),
             // This node cannot respond, so ask another one, as a client would.
             Err(_) => return self.registry.manifest(node + 1, &repository, MOVING).await.map(drop),
         };
@@ -203,6 +237,20 @@ impl LoadClient {
         })
     }
 
+    /// The time between the starts of two operations with `--through-url`, and how many may be in progress. Together,
+    /// the clients open about 50 connections per second.
+    fn fixed_pace(self) -> (Duration, usize) {
+        let (every_ms, in_progress_max) = match self {
+            Self::Pusher(_) => (250, IN_PROGRESS_MAX),
+            Self::Puller => (200, IN_PROGRESS_MAX),
+            Self::Lister => (1_000, IN_PROGRESS_MAX),
+            Self::Reader => (100, IN_PROGRESS_MAX),
+            // The versions of the tag must have an order.
+            Self::Mover => (250, 1),
+        };
+        (Duration::from_millis(every_ms), in_progress_max)
+    }
+
     /// The next operation; `None` if there is nothing to do yet.
     fn plan(self, rehearsal: &Rehearsal, number: usize, base: &Image, random: &mut StdRng) -> Option<Operation> {
         match self {
@@ -232,12 +280,40 @@ impl LoadClient {
         let mut number = 0;
         while !over.load(Ordering::Relaxed) {
             if let Some(operation) = self.plan(rehearsal, number, &base, &mut random) {
-                rehearsal.perform(&operation, &mut random).await;
+                rehearsal.perform(&operation).await;
                 number += 1;
             }
-            let is_full = rehearsal.ledger.lock().is_full() || rehearsal.tag.lock().is_full();
-            anyhow::ensure!(!is_full, "the drill has reached the maximum number of pushes");
+            rehearsal.require_room()?;
             tokio::time::sleep(self.pace()).await;
+        }
+        Ok(())
+    }
+
+    /// Starts operations on time even while earlier ones hang, as independent users do. A client that waited would send
+    /// the fewest requests during an outage, and miss its end.
+    async fn work_at_fixed_pace(self, rehearsal: &Arc<Rehearsal>, over: &AtomicBool) -> anyhow::Result<()> {
+        let mut random = StdRng::from_os_rng();
+        let base = new_image(&mut random);
+        let (every, in_progress_max) = self.fixed_pace();
+        let mut ticks = tokio::time::interval(every);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let (mut in_progress, mut number) = (JoinSet::new(), 0);
+        while !over.load(Ordering::Relaxed) {
+            ticks.tick().await;
+            while let Some(ended) = in_progress.try_join_next() {
+                ended?;
+            }
+            if in_progress.len() < in_progress_max
+                && let Some(operation) = self.plan(rehearsal, number, &base, &mut random)
+            {
+                let rehearsal = Arc::clone(rehearsal);
+                in_progress.spawn(async move { rehearsal.perform(&operation).await });
+                number += 1;
+            }
+            rehearsal.require_room()?;
+        }
+        while let Some(ended) = in_progress.join_next().await {
+            ended?;
         }
         Ok(())
     }
@@ -247,12 +323,22 @@ impl Load {
     /// Starts the clients.
     pub(super) fn start(rehearsal: &Arc<Rehearsal>) -> Self {
         let (over, mut clients) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
-        let pushers = (0..PUSHERS).map(LoadClient::Pusher);
-        let pullers = std::iter::repeat_n(LoadClient::Puller, PULLERS);
-        let readers = std::iter::repeat_n(LoadClient::Reader, READERS);
+        let mode = rehearsal.registry.mode;
+        let (pushers, pullers, readers) = match mode {
+            Mode::Members => (PUSHERS, PULLERS, READERS),
+            Mode::ThroughUrl => (1, 1, 1),
+        };
+        let pushers = (0..pushers).map(LoadClient::Pusher);
+        let pullers = std::iter::repeat_n(LoadClient::Puller, pullers);
+        let readers = std::iter::repeat_n(LoadClient::Reader, readers);
         for client in pushers.chain(pullers).chain(readers).chain([LoadClient::Lister, LoadClient::Mover]) {
             let (rehearsal, over) = (Arc::clone(rehearsal), Arc::clone(&over));
-            clients.spawn(async move { client.work(&rehearsal, &over).await });
+            clients.spawn(async move {
+                match mode {
+                    Mode::Members => client.work(&rehearsal, &over).await,
+                    Mode::ThroughUrl => client.work_at_fixed_pace(&rehearsal, &over).await,
+                }
+            });
         }
         Self { over, clients }
     }

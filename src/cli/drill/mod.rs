@@ -2,7 +2,8 @@
 //! saw.
 //!
 //! Trace: [`run`] waits for a healthy [`cluster`], starts the [`load`], runs the command, waits until the cluster is
-//! healthy again, reads everything back ([`read_back`]), and compares the [`figures`] with the [`objectives`].
+//! healthy again, reads everything back ([`read_back`]), and compares the [`figures`] with the [`objectives`]. With
+//! `--through-url`, it also counts single [`requests`].
 
 mod cluster;
 mod failover;
@@ -13,6 +14,7 @@ mod moving_tag;
 mod objectives;
 mod read_back;
 mod report;
+mod requests;
 mod run;
 
 use std::ffi::OsString;
@@ -21,6 +23,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 
+use self::failover::Mode;
 use self::objectives::Objective;
 use super::api::Node;
 use super::output::{complain, say};
@@ -45,17 +48,25 @@ const LONGEST: Duration = Duration::from_secs(300);
 /// flotilla drill -- flotilla dev node kill leader --for 5s
 ///
 /// flotilla drill --url http://registry.example:5000 --objective push-gap=5s -- kubectl delete pod -n flotilla flotilla-0
+///
+/// flotilla drill --url https://registry.example --through-url -- ./power-off-for-a-minute
 #[derive(Debug, clap::Args)]
 pub(super) struct Drill {
     #[command(flatten)]
     node: Node,
+
+    /// Use only the address in --url, such as a Service or a load balancer, as clients do. Each request opens a new
+    /// connection and is not retried. The report says how many requests failed, and for how long
+    #[arg(long)]
+    through_url: bool,
 
     /// How long to run the load before the command, and again after the cluster has recovered: 1s to 5m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     duration: Duration,
 
     /// An upper limit, such as push-gap=5s. push-gap, pull-gap, push-p99 and pull-p99 take a duration; lost, stale and
-    /// failed-pulls take a number. May be repeated. lost=0 and stale=0 always apply unless they are changed
+    /// failed-pulls take a number. May be repeated. lost=0 and stale=0 always apply unless they are changed. With
+    /// --through-url, there are also failed-requests (a number) and failing-for (a duration; default: 5s)
     #[arg(long = "objective", value_name = "NAME=VALUE")]
     objectives: Vec<Objective>,
 
@@ -80,8 +91,17 @@ impl Drill {
         if let Some(name) = objectives::repeated(&self.objectives) {
             bail!("--objective {name} is given twice");
         }
-        let objectives = objectives::with_defaults(self.objectives);
-        let order = run::Order { command: self.command, duration: self.duration, objectives };
+        let mode = if self.through_url { Mode::ThroughUrl } else { Mode::Members };
+        if self.through_url {
+            ensure!(
+                self.node.urls().len() == 1,
+                "--through-url needs exactly one address in --url: that of the Service or load balancer that clients use"
+            );
+        } else if let Some(name) = objectives::about_requests(&self.objectives) {
+            bail!("--objective {name} is only measured with --through-url");
+        }
+        let objectives = objectives::with_defaults(self.objectives, mode);
+        let order = run::Order { mode, command: self.command, duration: self.duration, objectives };
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let report = runtime.block_on(run::run(&self.node, &order))?;
         say(if self.json { serde_json::to_string_pretty(&report)? } else { report.to_string() }.trim_end());

@@ -3,7 +3,11 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::failover::Mode;
 use super::report::{ObjectiveResult, Unit, millis};
+
+/// The default of `failing-for`.
+const FAILING_FOR: Duration = Duration::from_secs(5);
 
 /// A measurement that can have an objective.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +19,8 @@ pub(super) enum Name {
     PushP99,
     PullP99,
     FailedPulls,
+    FailedRequests,
+    FailingFor,
 }
 
 /// An upper limit for a measurement.
@@ -41,11 +47,23 @@ pub(super) struct Measured {
     pub(super) push_p99: Option<Duration>,
     pub(super) pull_p99: Option<Duration>,
     pub(super) failed_pulls: u64,
+    /// `None` without `--through-url`.
+    pub(super) failed_requests: Option<u64>,
+    pub(super) failing_for_ms: Option<f64>,
 }
 
 impl Name {
-    const ALL: [Self; 7] =
-        [Self::PushGap, Self::PullGap, Self::Lost, Self::Stale, Self::PushP99, Self::PullP99, Self::FailedPulls];
+    const ALL: [Self; 9] = [
+        Self::PushGap,
+        Self::PullGap,
+        Self::Lost,
+        Self::Stale,
+        Self::PushP99,
+        Self::PullP99,
+        Self::FailedPulls,
+        Self::FailedRequests,
+        Self::FailingFor,
+    ];
 
     fn text(self) -> &'static str {
         match self {
@@ -56,22 +74,32 @@ impl Name {
             Self::PushP99 => "push-p99",
             Self::PullP99 => "pull-p99",
             Self::FailedPulls => "failed-pulls",
+            Self::FailedRequests => "failed-requests",
+            Self::FailingFor => "failing-for",
         }
     }
 
     fn is_time(self) -> bool {
-        matches!(self, Self::PushGap | Self::PullGap | Self::PushP99 | Self::PullP99)
+        matches!(self, Self::PushGap | Self::PullGap | Self::PushP99 | Self::PullP99 | Self::FailingFor)
     }
 }
 
-/// Adds the default objectives that are not changed: no acknowledged push is lost, and no read is stale.
-pub(super) fn with_defaults(mut objectives: Vec<Objective>) -> Vec<Objective> {
-    for name in [Name::Lost, Name::Stale] {
+/// Adds the default objectives that are not changed: no acknowledged push is lost, and no read is stale. Through
+/// the URL, requests also must not fail for long.
+pub(super) fn with_defaults(mut objectives: Vec<Objective>, mode: Mode) -> Vec<Objective> {
+    let failing = (mode == Mode::ThroughUrl).then_some((Name::FailingFor, Limit::Time(FAILING_FOR)));
+    for (name, limit) in failing.into_iter().chain([(Name::Lost, Limit::Count(0)), (Name::Stale, Limit::Count(0))]) {
         if objectives.iter().all(|objective| objective.name != name) {
-            objectives.push(Objective { name, limit: Limit::Count(0) });
+            objectives.push(Objective { name, limit });
         }
     }
     objectives
+}
+
+/// The first objective that needs `--through-url`.
+pub(super) fn about_requests(objectives: &[Objective]) -> Option<&'static str> {
+    let mut names = objectives.iter().map(|objective| objective.name);
+    names.find(|name| matches!(name, Name::FailedRequests | Name::FailingFor)).map(Name::text)
 }
 
 /// The first name that is used more than once.
@@ -112,6 +140,8 @@ impl Objective {
             Name::Lost => Some(measured.lost as f64),
             Name::Stale => Some(measured.stale as f64),
             Name::FailedPulls => Some(measured.failed_pulls as f64),
+            Name::FailedRequests => measured.failed_requests.map(|failed| failed as f64),
+            Name::FailingFor => measured.failing_for_ms,
         };
         let (limit, unit) = match self.limit {
             Limit::Time(time) => (millis(time), Unit::Ms),
@@ -145,12 +175,16 @@ mod tests {
             lost: 1,
             push_p99: Some(Duration::from_millis(80)),
             failed_pulls: 3,
+            failed_requests: Some(7),
+            failing_for_ms: Some(4_000.0),
             ..Measured::default()
         };
         assert!(judged("push-gap=2s", &measured) && !judged("push-gap=1999ms", &measured));
         assert!(judged("lost=1", &measured) && !judged("lost=0", &measured));
         assert!(judged("push-p99=80ms", &measured) && !judged("push-p99=79ms", &measured));
         assert!(judged("failed-pulls=3", &measured) && !judged("failed-pulls=2", &measured));
+        assert!(judged("failed-requests=7", &measured) && !judged("failed-requests=6", &measured));
+        assert!(judged("failing-for=4s", &measured) && !judged("failing-for=3999ms", &measured));
         assert!(judged("stale=0", &measured) && judged("pull-gap=0s", &measured));
         assert!(!judged("pull-p99=1h", &measured), "nothing was pulled");
     }
@@ -183,7 +217,7 @@ mod tests {
         let all = |texts: &[&str]| texts.iter().map(|text| text.parse().expect("valid")).collect::<Vec<Objective>>();
         assert_eq!(repeated(&all(&["lost=0", "push-gap=1s"])), None);
         assert_eq!(repeated(&all(&["lost=0", "push-gap=1s", "lost=1"])), Some("lost"));
-        let with_gap = with_defaults(vec!["push-gap=5s".parse().expect("valid"), "lost=1".parse().expect("valid")]);
+        let with_gap = with_defaults(all(&["push-gap=5s", "lost=1"]), Mode::Members);
         let names: Vec<_> = with_gap.iter().map(|objective| objective.name).collect();
         assert_eq!((names, repeated(&with_gap)), (vec![Name::PushGap, Name::Lost, Name::Stale], None));
     }

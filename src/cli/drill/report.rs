@@ -33,6 +33,31 @@ pub(super) struct Report {
     pub(super) without_pull: Gap,
     pub(super) read_back: ReadBack,
     pub(super) tag_reads: TagReads,
+    /// Only with `--through-url`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) requests: Option<Requests>,
+}
+
+/// The single requests of all operations.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(super) struct Requests {
+    pub(super) sent: u64,
+    /// Requests with an error, a wrong response, or no response in time.
+    pub(super) failed: u64,
+    /// The longest period, from the start of its first failed request to the start of its last one.
+    pub(super) failing_for_ms: f64,
+    /// The longest duration of a successful request.
+    pub(super) slowest_ok_ms: f64,
+    /// The first periods in which requests failed.
+    pub(super) periods: Vec<FailingPeriod>,
+}
+
+/// Failed requests that began shortly after each other.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(super) struct FailingPeriod {
+    pub(super) first_at_ms: f64,
+    pub(super) last_at_ms: f64,
+    pub(super) failed: u64,
 }
 
 /// The unit of a limit and its value.
@@ -137,6 +162,7 @@ impl fmt::Display for Report {
             table.add_row([kind, &ok.to_string(), &failed.to_string(), &unknown.to_string(), &before, &during, &after]);
         }
         writeln!(out, "\n{}\n", table.trim_fmt())?;
+        self.requests.iter().try_for_each(|requests| write!(out, "{requests}"))?;
         for (what, gap) in [("push", &self.without_push), ("pull", &self.without_pull)] {
             writeln!(
                 out,
@@ -146,7 +172,8 @@ impl fmt::Display for Report {
             )?;
         }
         let ReadBack { pushes, nodes, lost, examples } = &self.read_back;
-        writeln!(out, "{pushes} acknowledged pushes read from {nodes} nodes: {lost} lost.")?;
+        let source = if self.requests.is_some() { "through the URL".to_owned() } else { format!("from {nodes} nodes") };
+        writeln!(out, "{pushes} acknowledged pushes read {source}: {lost} lost.")?;
         examples.iter().try_for_each(|example| writeln!(out, "  {example}"))?;
         let TagReads { judged, warned, stale, examples } = &self.tag_reads;
         let warned = match warned {
@@ -160,6 +187,20 @@ impl fmt::Display for Report {
         }
         self.troubles.iter().try_for_each(|TroubleSeen { at_ms, kind, reason }| {
             writeln!(out, "  {:.2} s  {kind}: {reason}", at_ms / 1_000.0)
+        })
+    }
+}
+
+impl fmt::Display for Requests {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { sent, failed, failing_for_ms, slowest_ok_ms, periods } = self;
+        let lasting =
+            if *failed > 1 { format!(", for up to {} at a time", time(*failing_for_ms)) } else { String::new() };
+        let slowest = time(*slowest_ok_ms);
+        writeln!(out, "{failed} of {sent} requests failed{lasting}. The slowest successful one took {slowest}.")?;
+        periods.iter().try_for_each(|FailingPeriod { first_at_ms, last_at_ms, failed }| {
+            let (first, last) = (first_at_ms / 1_000.0, last_at_ms / 1_000.0);
+            writeln!(out, "  {failed} began between {first:.1} s and {last:.1} s after the start")
         })
     }
 }

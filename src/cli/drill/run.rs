@@ -13,6 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Observer;
+use super::failover::Mode;
 use super::figures::{OperationKind, Phase};
 use super::load::{Load, Rehearsal};
 use super::objectives::{Measured, Objective};
@@ -40,6 +41,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The options of a drill.
 #[derive(Debug)]
 pub(super) struct Order {
+    pub(super) mode: Mode,
     pub(super) command: Vec<OsString>,
     /// How long to run the load before the command, and again after the cluster has recovered.
     pub(super) duration: Duration,
@@ -55,7 +57,7 @@ pub(super) async fn run(named: &Node, order: &Order) -> anyhow::Result<Report> {
     let mut told_to_stop = async || {
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
     };
-    let observer = Observer::new(named).await?;
+    let observer = Observer::new(named, order.mode).await?;
     let rehearsal = Arc::new(Rehearsal::begin(observer.registry.clone()));
     check_permission(named, &rehearsal).await?;
     let done = tokio::select! {
@@ -97,11 +99,15 @@ async fn rehearse(order: &Order, observer: &Observer, rehearsal: &Arc<Rehearsal>
         error = load.broken() => Err(error),
         problems = under_load(order, observer, voters, rehearsal) => problems,
     }?;
+    if order.mode == Mode::ThroughUrl {
+        // No operation starts any more, so waiting for those that hang is not a gap.
+        rehearsal.figures.lock().close(rehearsal.now());
+    }
     load.end().await?;
-    rehearsal.figures.lock().close(rehearsal.now());
+    rehearsal.close();
     rehearsal.note("the load has ended; reading back every acknowledged push");
     let read = read_back(rehearsal).await;
-    rehearsal.note(format_args!("read {} pushes from each node; {} lost", read.pushes, read.lost));
+    rehearsal.note(format_args!("read {} pushes back; {} lost", read.pushes, read.lost));
     Ok(report(order, rehearsal, started_at, problems, read))
 }
 
@@ -189,6 +195,7 @@ fn report(
     let figures = rehearsal.figures.lock();
     let tag_reads = rehearsal.tag.lock().reads();
     let (without_push, without_pull) = figures.gaps();
+    let requests = rehearsal.requests.as_ref().map(|tally| tally.lock().shown());
     let measured = Measured {
         push_gap_ms: without_push.longest_ms,
         pull_gap_ms: without_pull.longest_ms,
@@ -197,6 +204,8 @@ fn report(
         push_p99: figures.p99(|kind| kind == OperationKind::Push),
         pull_p99: figures.p99(OperationKind::is_pull),
         failed_pulls: figures.count(OperationKind::is_pull).1,
+        failed_requests: requests.as_ref().map(|requests| requests.failed),
+        failing_for_ms: requests.as_ref().map(|requests| requests.failing_for_ms),
     };
     let objectives: Vec<_> = order.objectives.iter().map(|objective| objective.judge(&measured)).collect();
     Report {
@@ -212,5 +221,6 @@ fn report(
         without_pull,
         read_back,
         tag_reads,
+        requests,
     }
 }
