@@ -107,6 +107,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about three hour
 	$(CHAOS) signatures
 	$(MAKE) chaos-kubernetes
 	$(CHAOS) drill --times 5
+	$(CHAOS) haproxy
 # A program with bugs must not stay where somebody could use it.
 	cargo build --release --locked --workspace --features planted-bugs
 	mv $(RELEASE)/flotilla $(TARGET_DIR)/flotilla-with-bugs

@@ -24,6 +24,7 @@ pub mod nemesis;
 pub mod offered;
 pub mod ports;
 pub mod process;
+pub mod proxy;
 pub mod raw;
 pub mod scenarios;
 pub mod signing;

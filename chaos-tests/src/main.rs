@@ -120,6 +120,11 @@ enum Scenario {
         #[arg(long, default_value_t = 5)]
         times: u32,
     },
+    /// Machines die behind HAProxy, configured as in the manual: requests fail for at most 5 s, and slow ones continue.
+    Haproxy {
+        #[arg(long, default_value_t = 3)]
+        times: u32,
+    },
     /// Damages blobs on disk: clients get the right bytes or an error, and the scrub repairs the files.
     Damage,
     /// Kills all nodes and cuts the power during pushes, and does the same to another registry.
@@ -188,7 +193,12 @@ impl Scenario {
     fn is_enclosed(&self) -> bool {
         matches!(
             self,
-            Self::Run { .. } | Self::Kubernetes(_) | Self::Crash { .. } | Self::FullDisk | Self::CiPushes { .. }
+            Self::Run { .. }
+                | Self::Kubernetes(_)
+                | Self::Crash { .. }
+                | Self::FullDisk
+                | Self::Haproxy { .. }
+                | Self::CiPushes { .. }
         )
     }
 }
@@ -241,6 +251,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Mixed { program } => scenarios::mixed(&program, seed).await,
         Scenario::Upgrade => scenarios::upgrade(seed).await,
         Scenario::Drill { times } => scenarios::drill(times, seed).await,
+        Scenario::Haproxy { times } => scenarios::haproxy(times, seed).await,
         Scenario::Damage => scenarios::damage::damage().await,
         Scenario::Crash { times, other } => scenarios::crash(times, other, seed).await,
         Scenario::Planted { program } => scenarios::planted(&program, seed).await,

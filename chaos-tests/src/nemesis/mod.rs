@@ -1,5 +1,6 @@
 //! One fault per file. A fault is done and, where it can be, undone; what it means is for scenarios to say.
 
+mod dead_machine;
 mod full_disk;
 mod kill_all;
 mod network;
@@ -7,6 +8,7 @@ mod pause;
 mod stop;
 mod syncs;
 
+pub use dead_machine::DeadMachine;
 pub use full_disk::FullDisk;
 pub use kill_all::kill_all;
 pub use network::{Cut, Slow};

@@ -2,6 +2,7 @@
 //! and comes back from each, and its digest is the same everywhere. Then the same through a balancer
 //! without affinity.
 
+mod proxies;
 mod stores;
 
 use std::env;
