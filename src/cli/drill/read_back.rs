@@ -34,7 +34,7 @@ pub(super) async fn read_back(rehearsal: &Rehearsal) -> ReadBack {
             Some((number, format!("{}:{} from {node}: {}", place.repository, place.tag, trouble.reason)))
         })
         .buffer_unordered(AT_ONCE)
-        .filter_map(async |missing| missing);
+        .filter_map(std::future::ready);
     let missing: Vec<(usize, String)> = missing.collect().await;
     let lost: BTreeSet<usize> = missing.iter().map(|(number, _)| *number).collect();
     ReadBack {
