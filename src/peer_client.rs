@@ -102,6 +102,7 @@ pub(crate) struct PeerClient {
     control: reqwest::Client,
     stream: reqwest::Client,
     patient: reqwest::Client,
+    dialer: Dialer,
 }
 
 impl PeerClient {
@@ -120,7 +121,8 @@ impl PeerClient {
         };
         // A body may take hours, so only the time without progress is limited. Each call does that itself.
         let (control, stream) = (builder().timeout(CONTROL_TIMEOUT).build()?, builder().build()?);
-        Ok(Self { control, stream, patient: builder().connect_timeout(PATIENT_CONNECT_TIMEOUT).build()? })
+        let patient = builder().connect_timeout(PATIENT_CONNECT_TIMEOUT).build()?;
+        Ok(Self { control, stream, patient, dialer: dialer.clone() })
     }
 
     /// The size in bytes of a blob that the peer holds durably, and its promise; `None` if it does not hold it.
@@ -320,7 +322,7 @@ impl PeerClient {
     }
 
     fn url(&self, peer: &Member, path: std::fmt::Arguments<'_>) -> String {
-        peer_url(&peer.record.peer_address, format_args!("/peer/v1{path}"))
+        peer_url(&self.dialer.locate(&peer.record.peer_address), format_args!("/peer/v1{path}"))
     }
 
     fn blob_url(&self, peer: &Member, digest: &Digest) -> String {

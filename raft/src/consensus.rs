@@ -5,6 +5,7 @@ mod errors;
 mod forwarding;
 mod founding;
 mod handover;
+mod introductions;
 mod liveness;
 mod membership;
 mod older_disk;
@@ -21,6 +22,7 @@ mod upgrades;
 mod voters;
 mod writes;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -31,6 +33,7 @@ use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, broadcast};
+use tokio::time::Instant;
 
 pub use self::removal::{Removal, RemoveError};
 pub use self::replacement::replaced_by;
@@ -128,6 +131,8 @@ struct ConsensusInner {
     removing: Mutex<()>,
     /// The members, as the answer to this node's request to join has listed them.
     introduced: parking_lot::Mutex<Vec<Member>>,
+    /// When members last introduced themselves.
+    introductions: parking_lot::Mutex<BTreeMap<NodeId, Instant>>,
     blobs: parking_lot::Mutex<BlobCounts>,
     /// The fingerprint of the secrets in use.
     secret: AtomicU32,
@@ -203,7 +208,7 @@ impl Consensus {
                 (members.get_node(&own_id).cloned(), others, state.log_ids.last().map_or(0, |last| last.index))
             });
             let (own, others, last) = known.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
-            let recognised = recognition::check(&options, &client, cluster, own.as_ref());
+            let recognised = recognition::check(&options, &client, cluster, own.as_ref(), &others);
             let (recognised, complete) = join(recognised, older_disk::check(&client, own_id, &others, last)).await;
             recognised.and(complete).map_err(StartError::NotRecognised)?;
         }
@@ -225,6 +230,7 @@ impl Consensus {
             receiving: Mutex::default(),
             removing: Mutex::default(),
             introduced: parking_lot::Mutex::default(),
+            introductions: parking_lot::Mutex::default(),
             blobs: parking_lot::Mutex::default(),
             secret: AtomicU32::new(0),
             tasks,
@@ -235,6 +241,8 @@ impl Consensus {
         tasks.spawn("snapshots", |task| consensus.clone().build_snapshots(task));
         tasks.every("state comparison", contradiction::COMPARED_EACH, &consensus, Self::compare_states);
         tasks.every("joining", founding::REJOIN_EACH, &consensus, Self::rejoin);
+        tasks.every("introductions", introductions::INTRODUCED_EACH, &consensus, Self::introduce_itself);
+        tasks.every("address hints", introductions::INTRODUCED_EACH, &consensus, Self::check_hints);
         tasks.spawn("log report", |task| consensus.clone().watch_log(task));
         tasks.spawn("voters", |task| consensus.clone().keep_voters(task));
         Ok(consensus)

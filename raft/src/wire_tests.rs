@@ -18,7 +18,7 @@ use crate::command::{
 };
 use crate::level::Levels;
 use crate::member::NodeRecord;
-use crate::network::{BlobCounts, Identity, JoinRequest, LogReport, Pong, ProposeReply, ReadIndexReply};
+use crate::network::{BlobCounts, Identity, Introduction, JoinRequest, LogReport, Pong, ProposeReply, ReadIndexReply};
 use crate::records::{
     BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, LinkRecord, ManifestRecord, Parents, Place,
     Referrer, RepositoryRecord, RepositorySize, RulesRecord, SpaceRecord, TagRecord, TagVersion, TotalSize,
@@ -346,6 +346,8 @@ fn calls_of_the_peer_port_keep_their_form() {
         levels: Levels { lowest: 1, highest: 2 },
     };
     golden("call-join", Kind::Request, &join);
+    let introduction = Introduction { id: 0xabc, address: "n1:7000".into(), process: Uuid::from_u128(7) };
+    golden("call-introduce", Kind::Request, &introduction);
     golden("call-log-report", Kind::Request, &LogReport { id: 0xabc, index: 12, is_lost: true });
     for (name, command) in commands().into_iter().take(1) {
         golden(&format!("call-propose-{name}"), Kind::Request, &vec![proposal(command)]);

@@ -68,7 +68,7 @@ fn fault(random: &mut SmallRng, plan: &Plan, at_ms: u64, kind: Kind) -> Fault {
     let node = Target::Node(random.random_range(1..=nodes));
     let target = match kind {
         Kind::Lose | Kind::Delay | Kind::Repeat => pick(random, &[Target::All, Target::Leader, node]),
-        Kind::Kill => pick(random, &[Target::All, Target::Leader, Target::Leader, node, node, node]),
+        Kind::Kill | Kind::Move => pick(random, &[Target::All, Target::Leader, Target::Leader, node, node, node]),
         Kind::Join | Kind::Upgrade | Kind::Burst => Target::Leader,
         _ => pick(random, &[Target::Leader, node, node]),
     };
@@ -86,6 +86,7 @@ fn fault(random: &mut SmallRng, plan: &Plan, at_ms: u64, kind: Kind) -> Fault {
         Kind::Split | Kind::Cut => random.random_range(1..=nodes as i64),
         Kind::Lose | Kind::Repeat => pick(random, &[3, 15, 40]),
         Kind::Burst => 300,
+        Kind::Move => pick(random, &[2000, 30_000]),
         Kind::Delay => pick(random, &[50, 400, 3000]),
         Kind::Jump => pick(random, &[-3600, -4, 4, 3600, 400 * 86_400]),
         Kind::Drift => pick(random, &[-30, -5, 5, 40]),

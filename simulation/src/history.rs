@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_raft::NodeId;
+use flotilla_raft::network::Call;
 use parking_lot::Mutex;
 use uuid::Uuid;
 
@@ -120,6 +121,13 @@ pub(crate) enum Event {
     /// A process with a copy of another one's disk starts. It has no other events.
     TwinStarted(Id),
     TwinExited(Id),
+    /// A call for the original has reached its twin.
+    TwinCalled {
+        node: Id,
+        call: Call,
+    },
+    /// For the first time, a process sends its log to an IP address instead of a name.
+    FollowsHint(Id),
     Panicked(String),
     /// The node's disk is lost, or replaced by an older copy.
     DiskLost(Id),
@@ -264,6 +272,8 @@ impl fmt::Display for Event {
             Self::Exited { node, reason } => write!(out, "{node} exits: {reason}"),
             Self::TwinStarted(node) => write!(out, "a twin of {node} starts"),
             Self::TwinExited(node) => write!(out, "the twin of {node} exits"),
+            Self::TwinCalled { node, call } => write!(out, "the twin of {node} gets the call {}", call.name()),
+            Self::FollowsHint(node) => write!(out, "{node} sends its log to an IP address that DNS lacks"),
             Self::Panicked(text) => write!(out, "{text}"),
             Self::DiskLost(node) => write!(out, "{node} has lost its disk, or has an older copy of it"),
             Self::Leads { node, term, .. } => write!(out, "{node} leads in term {term}"),

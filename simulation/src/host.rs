@@ -1,11 +1,13 @@
 //! What a process sees of its machine and of the world.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_raft::NodeId;
 use flotilla_raft::machine::Simulated;
+use flotilla_raft::network::client::CONNECT_TIMEOUT;
 use flotilla_raft::network::{Call, CallError, Carrier};
 use flotilla_storage::{Log, Metadata};
 use futures::FutureExt;
@@ -19,6 +21,7 @@ use uuid::Uuid;
 use crate::disk::Disk;
 use crate::disk::log::OpenLog;
 use crate::disk::state::OpenState;
+use crate::dns::Dns;
 use crate::history::{EPOCH_MS, Event, History, Id};
 use crate::network::{Content, Message, Network, Response};
 use crate::power::Power;
@@ -42,6 +45,12 @@ pub(crate) struct Host {
     /// The number of its machine.
     pub(crate) machine: usize,
     pub(crate) id: Id,
+    /// What it advertises. On its own machine, this always leads to itself.
+    pub(crate) address: String,
+    pub(crate) dns: Dns,
+    pub(crate) has_followed_hint: AtomicBool,
+    /// Answers to its calls are lost until then.
+    pub(crate) deaf_until_ms: u64,
     pub(crate) hardware: Arc<Hardware>,
     pub(crate) disk: Arc<Mutex<Disk>>,
     pub(crate) power: Power,
@@ -52,11 +61,16 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Records what the process does, unless it has lost power.
+    /// Records what the process does, unless it has lost power or is a twin.
     pub(crate) fn record(&self, event: Event) {
-        if !self.power.is_off() {
+        if !self.power.is_off() && !self.is_twin() {
             self.history.record(event);
         }
+    }
+
+    /// Whether it runs with a copy of another machine's disk.
+    pub(crate) fn is_twin(&self) -> bool {
+        self.machine != self.id.machine()
     }
 
     pub(crate) fn send(&self, to: usize, content: Content, caller: Option<oneshot::Sender<Response>>) {
@@ -66,14 +80,21 @@ impl Host {
     }
 }
 
-/// The name of a machine, which is also its address.
-pub(crate) fn name_of(machine: usize) -> String {
-    format!("n{machine}")
-}
-
 impl Carrier for Host {
     fn carry(&self, address: &str, node: Option<NodeId>, call: Call, body: Vec<u8>) -> BoxFuture<'_, Response> {
-        let to = address.trim_start_matches('n').parse().expect("every address is the name of a machine");
+        let own = (address == self.address).then_some(self.machine);
+        let Some(to) = own.or_else(|| self.dns.machine_at(address, self.history.now_ms())) else {
+            return Box::pin(async {
+                tokio::time::sleep(CONNECT_TIMEOUT).await;
+                Err(CallError::Unreachable("connection timed out".into()))
+            });
+        };
+        if call == Call::Append
+            && address.parse::<SocketAddr>().is_ok()
+            && !self.has_followed_hint.swap(true, Ordering::Relaxed)
+        {
+            self.record(Event::FollowsHint(self.id));
+        }
         let (caller, answer) = oneshot::channel();
         self.send(to, Content::Request { node, call, body }, Some(caller));
         Box::pin(async {

@@ -9,6 +9,7 @@ mod checkers;
 mod clients;
 mod confirmations;
 mod disk;
+mod dns;
 mod generate;
 mod history;
 mod host;

@@ -32,7 +32,9 @@ pub(crate) async fn run(host: Arc<Host>, options: Options, initial: usize, contr
         Err(problem) => return drop(controls.ended.set(Some(problem.to_string()))),
     };
     controls.consensus.get_or_init(|| consensus.clone());
-    tokio::spawn(serve(host, consensus.clone(), initial));
+    if !host.is_twin() {
+        tokio::spawn(serve(host, consensus.clone(), initial));
+    }
     let reason = tokio::select! {
         reason = consensus.stopped() => Some(reason.to_string()),
         () = controls.stop.notified() => None,

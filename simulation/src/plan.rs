@@ -92,6 +92,11 @@ pub(crate) enum Kind {
     OldDisk,
     /// Another machine starts with a copy of the disk.
     Twin,
+    /// As [`Kind::Twin`], with the same name, which resolves to the copy itself on that machine. For the time of the fault,
+    /// the copy answers calls but gets no answers.
+    Clone,
+    /// The node restarts with another IP address. DNS keeps the old one for some time.
+    Move,
     /// The node restarts with the release that supports this level.
     Release,
     /// An operator completes the upgrade.
@@ -101,7 +106,7 @@ pub(crate) enum Kind {
 }
 
 /// Each kind with its name and the unit of its amount.
-pub(crate) const KINDS: [(Kind, &str, &str); 25] = [
+pub(crate) const KINDS: [(Kind, &str, &str); 27] = [
     (Kind::Kill, "kill", "steps"),
     (Kind::Stop, "stop", ""),
     (Kind::Freeze, "freeze", ""),
@@ -124,6 +129,8 @@ pub(crate) const KINDS: [(Kind, &str, &str); 25] = [
     (Kind::LoseDisk, "lose-disk", ""),
     (Kind::OldDisk, "old-disk", ""),
     (Kind::Twin, "twin", ""),
+    (Kind::Clone, "clone", ""),
+    (Kind::Move, "move", "stale-ms"),
     (Kind::Release, "release", "level"),
     (Kind::Upgrade, "upgrade", ""),
     (Kind::Burst, "burst", "changes"),

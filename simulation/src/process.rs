@@ -79,15 +79,20 @@ impl Process {
         self.has_work = true;
         let (node, call, body) = match content {
             Content::Request { node, call, body } => (node, call, body),
+            Content::Response(_) if self.host.history.now_ms() < self.host.deaf_until_ms => return,
             Content::Response(response) => return drop(caller.map(|caller| caller.send(response))),
         };
         self.spawn(|host, consensus| async move {
             if call == Call::Transfer {
                 host.record(Event::HandOver(host.id));
             }
+            if host.is_twin() && from != host.machine && call != Call::Identity {
+                host.history.record(Event::TwinCalled { node: host.id, call });
+            }
+            let ip = Some(host.dns.ip_of(from));
             let refused = |status, reason: String| CallError::Refused { status, reason };
             let response = match node.is_none_or(|node| node == host.id.0) {
-                true => consensus.serve(call, &body).await.map_err(|problem| refused(503, problem.to_string())),
+                true => consensus.serve(call, &body, ip).await.map_err(|problem| refused(503, problem.to_string())),
                 false => Err(refused(421, "this is another node".into())),
             };
             let early = response.as_ref().ok().and_then(|answer| unsynced(call, &body, answer, &host.disk.lock().log));

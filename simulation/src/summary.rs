@@ -10,8 +10,17 @@ use crate::checkers::{self, Violation};
 use crate::history::{Event, Events, Members};
 
 /// The decisions of a cluster. Seeds that hardly ever lead to one of them would not test it.
-const DECISIONS: [&str; 8] =
-    ["promote", "demote", "hand over", "replace", "remove", "refuse", "raise the level", "install a copy"];
+const DECISIONS: [&str; 9] = [
+    "promote",
+    "demote",
+    "hand over",
+    "replace",
+    "remove",
+    "refuse",
+    "raise the level",
+    "install a copy",
+    "follow a hint",
+];
 
 /// The result of one run.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -69,6 +78,7 @@ fn decisions(events: &Events) -> BTreeSet<String> {
             Event::RemovalRefused { .. } => made("refuse", true),
             Event::HandOver(_) => made("hand over", true),
             Event::InstalledCopy(_) => made("install a copy", true),
+            Event::FollowsHint(_) => made("follow a hint", true),
             Event::Asked { .. } => is_serving = true,
             Event::Level { level: reached, .. } if *reached > level => {
                 made("raise the level", is_serving);

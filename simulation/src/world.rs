@@ -15,8 +15,9 @@ use rand::{Rng, SeedableRng};
 use uuid::Uuid;
 
 use crate::disk::Disk;
+use crate::dns::{Dns, address_of, name_of};
 use crate::history::{Event, History, Id, Members};
-use crate::host::{Hardware, Host, name_of};
+use crate::host::{Hardware, Host};
 use crate::network::{Content, Message, Network};
 use crate::plan::{NODES_MAX, Plan};
 use crate::power::Power;
@@ -43,6 +44,7 @@ struct World {
     plan: Plan,
     history: History,
     network: Network,
+    dns: Dns,
     random: SmallRng,
     machines: BTreeMap<usize, Machine>,
     /// How many disks each machine has had.
@@ -53,6 +55,8 @@ struct World {
     joined: BTreeSet<Id>,
     /// Nodes whose disks were lost or replaced by an older copy.
     lost: BTreeSet<Id>,
+    /// If the twin has the name of its original: until when it gets no answers.
+    clone_deaf_until_ms: Option<u64>,
 }
 
 struct Machine {
@@ -74,8 +78,8 @@ impl Machine {
 impl World {
     fn new(plan: Plan, history: History) -> Self {
         let (network, random) = (Network::new(history.clone(), generator(plan.seed, 1)), generator(plan.seed, 2));
-        let (machines, disks, members, joined, lost) = Default::default();
-        Self { plan, history, network, random, machines, disks, members, joined, lost }
+        let (dns, machines, disks, members, joined, lost) = Default::default();
+        Self { plan, history, network, dns, random, machines, disks, members, joined, lost, clone_deaf_until_ms: None }
     }
 
     fn now_ms(&self) -> u64 {
@@ -110,7 +114,7 @@ impl World {
             };
             let has_applied = process.run();
             let ended = if process.host.power.is_off() { Some(None) } else { process.controls.ended.get().cloned() };
-            if has_applied {
+            if has_applied && number != TWIN {
                 self.follow_members(number);
             }
             match ended {
@@ -137,13 +141,16 @@ impl World {
     }
 
     fn start(&mut self, number: usize) {
-        let peers = self.machines.keys().filter(|peer| **peer != TWIN).map(|peer| name_of(*peer)).collect();
+        let peers = self.machines.keys().filter(|peer| **peer != TWIN).map(|peer| address_of(*peer)).collect();
         let (plan, Some(machine)) = (&self.plan, self.machines.get_mut(&number)) else { return };
-        let (id, name, highest) = (machine.id(), name_of(number), machine.highest);
+        let (id, highest) = (machine.id(), machine.highest);
+        let deaf_until_ms = self.clone_deaf_until_ms.filter(|_| number == TWIN);
+        let named_after = if deaf_until_ms.is_some() { id.machine() } else { number };
+        let (name, address) = (name_of(named_after), address_of(named_after));
         let options = Options {
             data_dir: name.clone().into(),
             node_id: id.0,
-            record: NodeRecord { name: name.clone(), peer_address: name, url: String::new() },
+            record: NodeRecord { name, peer_address: address.clone(), url: String::new() },
             peers,
             cluster_id: machine.disk.lock().cluster_id,
             former_cluster: None,
@@ -163,6 +170,10 @@ impl World {
         let host = Host {
             machine: number,
             id,
+            address,
+            dns: self.dns.clone(),
+            has_followed_hint: false.into(),
+            deaf_until_ms: deaf_until_ms.unwrap_or(0),
             hardware: machine.hardware.clone(),
             disk: machine.disk.clone(),
             power: Power::default(),
@@ -205,6 +216,7 @@ impl World {
         let node = machine.id();
         machine.process.take().into_iter().for_each(Process::kill);
         if number == TWIN {
+            self.clone_deaf_until_ms = None;
             return self.history.record(Event::TwinExited(node));
         }
         self.history.record(Event::Exited { node, reason });

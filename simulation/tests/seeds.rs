@@ -18,7 +18,7 @@ fn fifty_seeds_keep_all_promises_and_lead_to_every_decision() -> Result<()> {
     let said = simulation(&["search", "--from", "0", "--seeds", "50"])?;
     let totals = said.split_once("\n50 seeds").map_or("", |(_, totals)| totals);
     let shares = totals.lines().filter_map(|line| line.strip_suffix(" %")?.rsplit(' ').next()?.parse::<u32>().ok());
-    ensure!(shares.filter(|percent| *percent >= 5).count() == 8, "{said}");
+    ensure!(shares.filter(|percent| *percent >= 5).count() == 9, "{said}");
     Ok(())
 }
 
@@ -29,6 +29,16 @@ fn a_seed_has_one_history_and_another_seed_another() -> Result<()> {
     ensure!(first.lines().count() > 500, "{first}");
     ensure!(history("3")? == first, "seed 3 has two histories");
     ensure!(history("4")? != first, "the seed has no effect");
+    Ok(())
+}
+
+#[test]
+fn nodes_that_have_moved_serve_before_dns_has_their_addresses() -> Result<()> {
+    let scenario = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/nodes-move-faster-than-dns.scenario");
+    let history = simulation(&["run", scenario, "--verbose"])?;
+    let moved = history.split_once("sends its log to an IP address").map_or("", |(_, moved)| moved);
+    let stale = moved.split_once("== all faults end").map_or("", |(stale, _)| stale);
+    ensure!(["n2 applies", "n3 applies", ": done at revision"].iter().all(|text| stale.contains(text)), "{history}");
     Ok(())
 }
 

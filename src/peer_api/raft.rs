@@ -1,7 +1,7 @@
 //! Serves the Raft group's calls on the peer port.
 
 use actix_web::http::StatusCode;
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::BytesMut;
 use flotilla_raft::ServeError;
 use flotilla_raft::network::Call;
@@ -10,12 +10,17 @@ use futures::StreamExt;
 
 use crate::node::Node;
 
-pub(super) async fn call(name: web::Path<String>, body: web::Payload, node: web::Data<Node>) -> HttpResponse {
+pub(super) async fn call(
+    request: HttpRequest,
+    name: web::Path<String>,
+    body: web::Payload,
+    node: web::Data<Node>,
+) -> HttpResponse {
     let Some(call) = Call::named(&name) else {
         return HttpResponse::NotFound().body("this version of Flotilla does not support this call");
     };
     match read(body).await {
-        Ok(body) => answer(node.consensus.serve(call, &body).await),
+        Ok(body) => answer(node.consensus.serve(call, &body, request.peer_addr().map(|from| from.ip())).await),
         Err(problem) => HttpResponse::BadRequest().body(problem),
     }
 }

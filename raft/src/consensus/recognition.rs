@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use uuid::Uuid;
 
+use super::introductions::introduce;
 use crate::consensus::{Consensus, Options};
 use crate::machine::this_process;
 use crate::member::{NodeId, NodeRecord};
@@ -76,12 +77,17 @@ pub(crate) async fn check(
     client: &RaftClient,
     cluster: Option<Uuid>,
     own: Option<&NodeRecord>,
+    others: &[(NodeId, String)],
 ) -> Result<(), String> {
     let configured = &options.record.peer_address;
     // The address at which the others look for this node. If the whole machine was copied, the copy has the same one.
     let known = own.map_or(configured, |own| &own.peer_address);
     if known == configured {
-        return check_with_others(options, client, cluster, known).await;
+        // The others may reach an original that this node does not, if its name resolves to its own machine here.
+        let others = others.iter().map(|(_, address)| address);
+        let introduced = introduce(client, options.node_id, known, others, LIMIT);
+        let (checked, introduced) = join(check_with_others(options, client, cluster, known), introduced).await;
+        return checked.and(introduced);
     }
     for _ in 0..ATTEMPTS {
         check_with_others(options, client, cluster, known).await?;

@@ -1,5 +1,6 @@
 //! The server side of the peer port: takes and returns encoded bytes. `src/cluster` mounts it.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use flotilla_storage::StorageError;
@@ -45,11 +46,11 @@ pub(super) fn stopped(problem: impl std::fmt::Display) -> ServeError {
 }
 
 impl Consensus {
-    /// Answers one call on the peer port.
+    /// Answers one call on the peer port. `from` is where its connection comes from.
     ///
     /// # Errors
     /// See [`ServeError`].
-    pub async fn serve(&self, call: Call, body: &[u8]) -> Result<Vec<u8>, ServeError> {
+    pub async fn serve(&self, call: Call, body: &[u8], from: Option<IpAddr>) -> Result<Vec<u8>, ServeError> {
         let raft = self.raft();
         match call {
             Call::Append => {
@@ -81,6 +82,7 @@ impl Consensus {
                 written(&self.wait_applied(index, Duration::from_millis(limit_ms).min(WAIT_APPLIED_MAX)).await)
             }
             Call::Identity => written(&self.identity()),
+            Call::Introduce => written(&self.introduced(read(body)?, from).await),
             Call::Join => written::<JoinReply>(&self.take_in(read::<JoinRequest>(body)?).await),
             Call::Remove => {
                 let (id, how): (NodeId, Removal) = read(body)?;

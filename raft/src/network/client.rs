@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::{Call, OTHER_PROTOCOL, PREFIX, PROTOCOL, PROTOCOL_HEADER, TO_HEADER};
+use super::{Call, Hints, OTHER_PROTOCOL, PREFIX, PROTOCOL, PROTOCOL_HEADER, TO_HEADER};
 use crate::member::NodeId;
 use crate::wire::{self, Kind};
 
@@ -63,12 +63,13 @@ pub struct Dialer {
     /// The last refusal by a node with another peer protocol, and its time.
     incompatible: Arc<Mutex<Option<(String, Instant)>>>,
     carrier: Option<Arc<dyn Carrier>>,
+    hints: Hints,
 }
 
 impl Dialer {
     /// `builder` returns the basis for each client.
     pub fn new(builder: impl Fn() -> reqwest::ClientBuilder + Send + Sync + 'static) -> Self {
-        Self { builder: Arc::new(builder), incompatible: Arc::default(), carrier: None }
+        Self { builder: Arc::new(builder), incompatible: Arc::default(), carrier: None, hints: Hints::default() }
     }
 
     /// A dialer whose [`RaftClient`]s use this carrier.
@@ -89,6 +90,13 @@ impl Dialer {
             tracing::error!("{reason}");
         }
         *self.incompatible.lock() = Some((reason, Instant::now()));
+    }
+
+    /// Where to connect to reach the node that advertises `address`: there, or at its IP address while DNS lacks it.
+    ///
+    /// A resolver could not do this, because clients would keep using their idle connections to the old IP address.
+    pub fn locate(&self, address: &str) -> String {
+        self.hints.get(address).map_or_else(|| address.to_owned(), |socket| socket.to_string())
     }
 
     /// A builder for a client with its own connections.
@@ -135,11 +143,27 @@ impl RaftClient {
         self.dialer.incompatible()
     }
 
-    /// Makes one call. If `to` is known, only the node with this id may answer.
+    pub(crate) fn hints(&self) -> &Hints {
+        &self.dialer.hints
+    }
+
+    /// Makes one call to the node that advertises `address`. If `to` is known, only the node with this id may answer.
     ///
     /// # Errors
     /// See [`CallError`].
     pub async fn call<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        address: &str,
+        to: Option<NodeId>,
+        call: Call,
+        request: &Q,
+        limit: Duration,
+    ) -> Result<A, CallError> {
+        self.call_at(&self.dialer.locate(address), to, call, request, limit).await
+    }
+
+    /// As [`RaftClient::call`], without regard to hints.
+    pub(crate) async fn call_at<Q: Serialize, A: DeserializeOwned>(
         &self,
         address: &str,
         to: Option<NodeId>,

@@ -3,6 +3,7 @@
 
 pub mod client;
 mod confirmed;
+mod hints;
 mod snapshot_copy;
 mod transport;
 
@@ -12,6 +13,7 @@ use uuid::Uuid;
 
 pub use client::{CallError, Carrier, Dialer, RaftClient, peer_url};
 pub(crate) use confirmed::Confirmed;
+pub(crate) use hints::Hints;
 pub(crate) use snapshot_copy::{COPY_SILENCE_MAX, CopyReply};
 pub(crate) use transport::Network;
 
@@ -84,10 +86,12 @@ pub enum Call {
     CopyRows,
     /// Ends the copy: the follower installs the rows.
     CopyEnd,
+    /// Shows the caller's IP address, and asks who answers at the address that it advertises. Since 0.14.0.
+    Introduce,
 }
 
 impl Call {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -104,6 +108,7 @@ impl Call {
         Self::CopyBegin,
         Self::CopyRows,
         Self::CopyEnd,
+        Self::Introduce,
     ];
 
     /// The last segment of its path.
@@ -125,6 +130,7 @@ impl Call {
             Self::CopyBegin => "copy-begin",
             Self::CopyRows => "copy-rows",
             Self::CopyEnd => "copy-end",
+            Self::Introduce => "introduce",
         }
     }
 
@@ -216,6 +222,18 @@ pub(crate) struct LogReport {
     pub(crate) index: u64,
     /// Whether it lacks entries that it had confirmed.
     pub(crate) is_lost: bool,
+}
+
+/// What a node says about itself, so that others can reach it before DNS has its IP address. The answer is the [`Pong`] of
+/// a process that has the same id and answers at the same address, unless that is known to be the caller.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Introduction {
+    /// Its id.
+    pub(crate) id: NodeId,
+    /// The address that it advertises.
+    pub(crate) address: String,
+    /// See [`Pong::process`].
+    pub(crate) process: Uuid,
 }
 
 /// The identity of a node, which need not be a member yet.

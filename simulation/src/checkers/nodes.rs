@@ -15,6 +15,9 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
             Event::Unsynced { .. } => {
                 return broken(*at_ms, "I9: votes and entries are synced first", event.to_string());
             }
+            Event::TwinCalled { .. } => {
+                return broken(*at_ms, "I12: a copy gets none of its original's calls", event.to_string());
+            }
             Event::Started { node, highest } => drop(starts.insert(*node, *highest)),
             Event::DiskLost(node) => drop(gone.insert(*node)),
             Event::Members { members: now, .. } => {

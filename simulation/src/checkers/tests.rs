@@ -46,6 +46,11 @@ fn breaks(rule: &str, events: Vec<Event>) {
     assert!(violation.rule.starts_with(rule), "{violation:?}");
 }
 
+#[test]
+fn a_twin_must_not_be_called() {
+    breaks("I12: a copy", vec![Event::TwinCalled { node: n(1), call: flotilla_raft::network::Call::Append }]);
+}
+
 const READ: Request = Request::Read { tag: 'a' };
 
 #[test]

@@ -105,8 +105,13 @@ impl World {
     fn allows(&self, fault: Fault, targets: &[usize], ongoing: &Ongoing) -> bool {
         let (members, is_one) = (self.members.1.all(), targets.len() == 1);
         match fault.kind {
+            // A copy with the name of an original that nobody hears cannot be told from a node that has moved.
+            _ if self.clone_deaf_until_ms.is_some() => {
+                matches!(fault.kind, Kind::Delay | Kind::Repeat) && fault.amount <= 50
+            }
+            Kind::Clone if !self.is_calm(ongoing) || !members.contains(&self.machines[&targets[0]].id()) => false,
             // The others only remember in memory that a disk is an older copy.
-            Kind::Kill | Kind::Stop | Kind::Release => !self.has_old_disk(ongoing),
+            Kind::Kill | Kind::Stop | Kind::Move | Kind::Release => !self.has_old_disk(ongoing),
             // The time of the state follows the majority of the clocks.
             Kind::Jump | Kind::Drift => is_one && ongoing.wrong_clock.is_none_or(|number| number == targets[0]),
             Kind::Join => !members.is_empty() && self.free_machine().is_some(),
@@ -114,7 +119,7 @@ impl World {
             Kind::LoseDisk => is_one && self.survives_a_lost_disk(),
             Kind::OldDisk => is_one && ongoing.copy.is_none(),
             // A copy of an empty disk cannot be told from the original.
-            Kind::Twin => {
+            Kind::Twin | Kind::Clone => {
                 is_one && !self.machines.contains_key(&TWIN) && self.machines[&targets[0]].disk.lock().log.end() > 0
             }
             _ => true,
@@ -124,7 +129,7 @@ impl World {
     fn hit(&mut self, number: usize, fault: Fault, ongoing: &mut Ongoing) {
         let (Some(machine), until_ms) = (self.machines.get_mut(&number), fault.at_ms + fault.for_ms) else { return };
         let (node, process) = (machine.id(), machine.process.as_mut());
-        if matches!(fault.kind, Kind::Kill | Kind::Stop | Kind::Release | Kind::LoseDisk) {
+        if matches!(fault.kind, Kind::Kill | Kind::Stop | Kind::Move | Kind::Release | Kind::LoseDisk) {
             machine.down_until_ms = machine.down_until_ms.max(until_ms);
         }
         match (fault.kind, process) {
@@ -147,7 +152,12 @@ impl World {
                 join_all((0..fault.amount).map(unchanged)).await;
             }),
             (Kind::OldDisk, _) => ongoing.copy = Some((copy_of(machine, &mut self.random), fault)),
-            (Kind::Twin, _) => {
+            (Kind::Move, _) => {
+                self.kill(number);
+                self.dns.move_machine(number, until_ms + fault.amount.unsigned_abs());
+            }
+            (Kind::Twin | Kind::Clone, _) => {
+                self.clone_deaf_until_ms = (fault.kind == Kind::Clone).then_some(until_ms);
                 let (disk, highest) = (Arc::new(Mutex::new(copy_of(machine, &mut self.random))), machine.highest);
                 let twin = Machine { hardware: Arc::default(), disk, highest, process: None, down_until_ms: 0 };
                 self.machines.insert(TWIN, twin);
@@ -198,11 +208,9 @@ impl World {
             at_ms + CALM_MS < now_ms
                 && matches!(event, Event::Applied { node: by, revision, .. } if *by == node && *revision > end)
         };
-        let members = self.members.1.all();
-        let steady = self.running().filter(|one| members.contains(&one.host.id) && !one.host.power.will_fail()).count();
-        let is_calm = now_ms > ongoing.disturbed_until_ms + CALM_MS && steady == members.len();
-        if is_calm
-            && members.contains(&node)
+        if self.is_calm(ongoing)
+            && self.clone_deaf_until_ms.is_none()
+            && self.members.1.all().contains(&node)
             && self.survives_a_lost_disk()
             && self.history.read(|all| all.iter().any(had_more))
         {
@@ -210,6 +218,15 @@ impl World {
             self.replace_disk(node.machine(), Arc::new(Mutex::new(copy)));
             ongoing.restored = Some(node);
         }
+    }
+
+    /// Whether all members run, and have heard each other for a while.
+    fn is_calm(&self, ongoing: &Ongoing) -> bool {
+        let members = self.members.1.all();
+        let processes = self.machines.values().filter_map(|machine| machine.process.as_ref());
+        let running = processes.filter(|one| one.consensus().is_some() && !one.host.is_twin());
+        let steady = running.filter(|one| members.contains(&one.host.id) && !one.host.power.will_fail()).count();
+        self.now_ms() > ongoing.disturbed_until_ms.max(self.dns.stale_until_ms()) + CALM_MS && steady == members.len()
     }
 
     fn replace_disk(&mut self, number: usize, disk: Arc<Mutex<Disk>>) {

@@ -43,6 +43,7 @@ impl World {
     fn end_faults(&mut self) {
         self.history.record(Event::Healing);
         self.network.heal();
+        self.dns.refresh();
         for machine in self.machines.values_mut() {
             [Kind::SlowDisk, Kind::Jump].into_iter().for_each(|kind| set_hardware(machine, kind, 0));
             let is_old = std::mem::replace(&mut machine.highest, NEWEST) < NEWEST;

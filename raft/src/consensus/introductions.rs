@@ -1,0 +1,200 @@
+//! Finds nodes that have a new IP address before DNS does (ADR 0017).
+//!
+//! Every node introduces itself to the others, which see where the call comes from. If the caller's name leads nowhere,
+//! they use that IP address until the name works again. If another process answers under the name, the caller is a copy
+//! of it, and stops.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use tokio::time::Instant;
+
+use super::{Consensus, recognition};
+use crate::machine::this_process;
+use crate::member::{Member, NodeId};
+use crate::network::{Call, Identity, Introduction, Pong, RaftClient};
+
+/// The pause between two introductions, and between two checks of the hints.
+pub(super) const INTRODUCED_EACH: Duration = Duration::from_secs(1);
+
+/// An address that has not answered within this time is silent.
+const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+
+/// How long an introduction may take: the called node tries the name, the hint that it has, and the new address.
+const INTRODUCTION_LIMIT: Duration = Duration::from_secs(4);
+
+/// How long a hint or an introduction counts without being repeated.
+const VALID_FOR: Duration = Duration::from_secs(5);
+
+/// Introduces this node to the nodes at these addresses.
+///
+/// # Errors
+/// Why this node must stop: one of them reaches another process with its id at its address.
+pub(super) async fn introduce(
+    client: &RaftClient,
+    id: NodeId,
+    address: &str,
+    others: impl IntoIterator<Item = &String>,
+    limit: Duration,
+) -> Result<(), String> {
+    if port_of_name(address).is_none() {
+        return Ok(());
+    }
+    let introduction = Introduction { id, address: address.to_owned(), process: this_process() };
+    let calls = others.into_iter().map(|other| client.call(other, None, Call::Introduce, &introduction, limit));
+    // Releases before 0.14 refuse this call.
+    let mut answers = join_all(calls).await.into_iter().filter_map(|answer: Result<Option<Pong>, _>| answer.ok()?);
+    answers.find_map(|pong| recognition::twin(id, address, &pong)).map_or(Ok(()), Err)
+}
+
+/// The port of `host:port`, unless the host is an IP address, which needs no hint.
+fn port_of_name(address: &str) -> Option<u16> {
+    if address.parse::<SocketAddr>().is_ok() {
+        return None;
+    }
+    address.rsplit_once(':')?.1.parse().ok()
+}
+
+/// Whether the node `id` may get a hint on its own word. A voter may not if it is a quorum together with the absent
+/// voters: a copy of it could then give a quorum to this side of a partition, while the original serves the other side.
+fn may_introduce_itself(id: NodeId, members: &[Member], is_present: impl Fn(NodeId) -> bool) -> bool {
+    let voters = || members.iter().filter(|member| member.voter).map(|member| member.id);
+    let other_side = voters().filter(|voter| *voter == id || !is_present(*voter)).count();
+    !voters().any(|voter| voter == id) || other_side <= voters().count() / 2
+}
+
+impl Consensus {
+    /// The addresses of the other members that do not answer, or of all peers if this node has no cluster yet.
+    pub fn silent_addresses(&self) -> BTreeSet<String> {
+        let mut silent = self.other_addresses();
+        for member in self.members().iter().filter(|member| self.reachable(member.id)) {
+            silent.remove(&member.record.peer_address);
+        }
+        silent
+    }
+
+    /// Suggests the IP address of the node that advertises `address`, from a source that is as trustworthy as DNS. It is
+    /// used if the node answers there, and not where this node looked for it so far.
+    pub async fn suggest_ip(&self, address: &str, ip: IpAddr) {
+        let Some(port) = port_of_name(address) else { return };
+        if !self.answers(address).await {
+            self.try_hint(address, SocketAddr::new(ip, port)).await;
+        }
+    }
+
+    /// The addresses whose nodes have only been reached through a hint for at least this long, each with that hint.
+    pub fn hinted_for(&self, duration: Duration) -> Vec<(String, SocketAddr)> {
+        self.client().hints().older_than(duration)
+    }
+
+    /// Introduces this node to the others, or stops it if it is a copy.
+    pub(super) async fn introduce_itself(self) -> Result<(), Infallible> {
+        let (address, others) = (&self.record().peer_address, self.other_addresses());
+        if let Err(reason) = introduce(self.client(), self.node_id(), address, &others, INTRODUCTION_LIMIT).await {
+            self.stop_because(reason);
+        }
+        Ok(())
+    }
+
+    /// Drops the hints that are no longer needed, or that no longer work.
+    pub(super) async fn check_hints(self) -> Result<(), Infallible> {
+        let hints = self.client().hints();
+        join_all(hints.older_than(Duration::ZERO).iter().map(|(address, _)| self.answers(address))).await;
+        hints.expire(VALID_FOR);
+        Ok(())
+    }
+
+    /// Answers an introduction that came from `ip`, with the report of the process that has the caller's id and answers at
+    /// its address.
+    pub(super) async fn introduced(&self, introduction: Introduction, ip: Option<IpAddr>) -> Option<Pong> {
+        let Introduction { id, address, process } = introduction;
+        let (port, members) = (port_of_name(&address)?, self.members());
+        self.note_introduction(id, &members);
+        if address == self.record().peer_address {
+            return self.pong_of(id).filter(|_| id == self.node_id());
+        }
+        if self.pong_of(id).is_some_and(|pong| pong.process == process) {
+            return None;
+        }
+        if self.answers(&address).await {
+            return self.client().call(&address, Some(id), Call::Ping, &self.node_id(), ANSWER_LIMIT).await.ok();
+        }
+        let is_present = |voter| self.reachable(voter) || self.inner.introductions.lock().contains_key(&voter);
+        // A hint must not hide that the address of a new node is wrong.
+        let is_known = self.other_addresses().contains(&address);
+        if is_known && !self.reachable(id) && may_introduce_itself(id, &members, is_present) {
+            self.try_hint(&address, SocketAddr::new(ip?.to_canonical(), port)).await;
+        }
+        None
+    }
+
+    fn note_introduction(&self, id: NodeId, members: &[Member]) {
+        let mut introductions = self.inner.introductions.lock();
+        introductions.retain(|_, at| at.elapsed() < VALID_FOR);
+        if members.iter().any(|member| member.id == id) {
+            introductions.insert(id, Instant::now());
+        }
+    }
+
+    fn other_addresses(&self) -> BTreeSet<String> {
+        let mut others: BTreeSet<_> = self.other_members().into_iter().map(|(_, address)| address).collect();
+        if others.is_empty() && self.is_empty() {
+            others.extend(self.options().peers.iter().cloned());
+        }
+        others.remove(&self.record().peer_address);
+        others
+    }
+
+    /// Whether the node that advertises `address` answers under that name, or else at its hint. Updates the hint.
+    async fn answers(&self, address: &str) -> bool {
+        let hints = self.client().hints();
+        let at_hint = async {
+            let socket = hints.get(address)?;
+            self.answers_at(&socket.to_string(), address).await.then_some(socket)
+        };
+        match join(self.answers_at(address, address), at_hint).await {
+            (true, _) => hints.remove(address),
+            (false, Some(socket)) => hints.answered(address, socket),
+            (false, None) => return false,
+        }
+        true
+    }
+
+    async fn try_hint(&self, address: &str, socket: SocketAddr) {
+        if self.answers_at(&socket.to_string(), address).await {
+            self.client().hints().answered(address, socket);
+        }
+    }
+
+    /// Whether a node that advertises `address` answers at `target`. An old IP address may belong to another node by now.
+    async fn answers_at(&self, target: &str, address: &str) -> bool {
+        let answer = self.client().call_at(target, None, Call::Identity, &(), ANSWER_LIMIT).await;
+        answer.is_ok_and(|identity: Identity| identity.record.peer_address == address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::{NodeRecord, Seat};
+
+    #[test]
+    fn only_names_get_hints() {
+        let ports = ["flotilla-0.flotilla-peers:7000", "10.0.0.1:7000", "[fd00::1]:7000", "n1"].map(port_of_name);
+        assert_eq!(ports, [Some(7000), None, None, None]);
+    }
+
+    #[test]
+    fn a_voter_cannot_complete_a_quorum_on_its_own_word() {
+        let member = |id| Member { id, record: NodeRecord::default(), voter: id <= 3, seat: Seat::default() };
+        let members: Vec<Member> = (1..=4).map(member).collect();
+        let may = |id, present: &[NodeId]| may_introduce_itself(id, &members, |voter| present.contains(&voter));
+        assert!(may(3, &[1, 2]));
+        assert!(!may(3, &[1, 3, 4]), "the original may form a quorum with node 2");
+        assert!(may_introduce_itself(2, &members[..2], |voter| voter == 1), "each quorum of two voters has node 1");
+        assert!(may(4, &[1]) && may(9, &[1]), "learners and new nodes do not count towards a quorum");
+    }
+}
