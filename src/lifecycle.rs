@@ -19,7 +19,7 @@ use crate::config::{AdmissionConfig, Auth, Config, TlsFiles, Upgrade};
 use crate::documents::{self, Document};
 use crate::http::certificate::{CertificateSource, PortCertificate};
 use crate::http::readiness::Readiness;
-use crate::kubernetes::{Controller, Installation, Kubernetes, Notice};
+use crate::kubernetes::{Controller, Failover, Installation, Kubernetes, Notice};
 use crate::node::{Certificates, Node};
 use crate::node_id::node_id_text;
 use crate::peer_client::PeerClient;
@@ -153,6 +153,12 @@ fn start_tasks(node: &web::Data<Node>) {
     certificates.clients.iter().for_each(|certificate| certificate.follow(tasks, "client certificate"));
     certificates.webhooks.iter().for_each(|certificate| certificate.follow(tasks, "webhook certificate"));
     if let Some(installation) = node.installation.clone() {
+        let failover = Failover {
+            installation: installation.clone(),
+            consensus: consensus.clone(),
+            obstacles: node.obstacles.clone(),
+        };
+        tasks.spawn("failover", |task| failover.run(task));
         let secret = node.secret.clone();
         let controller = Controller {
             installation,

@@ -18,7 +18,7 @@ use crate::http::freshness::Freshness;
 use crate::http::guard::Guard;
 use crate::http::readiness::Readiness;
 use crate::http::record::RequestMetrics;
-use crate::kubernetes::{Installation, Kubernetes};
+use crate::kubernetes::{Installation, Kubernetes, Obstacles};
 use crate::oci::Oci;
 use crate::peer_client::PeerClient;
 use crate::problems::Problems;
@@ -59,6 +59,8 @@ pub(crate) struct Node {
     pub(crate) audit: Option<AuditLog>,
     /// The Helm release that this node belongs to, if any.
     pub(crate) installation: Option<Installation>,
+    /// What keeps the pods of dead nodes in its Services.
+    pub(crate) obstacles: Obstacles,
 }
 
 /// The certificates of a node's ports.
@@ -123,6 +125,7 @@ impl Node {
             requests,
             audit,
             installation,
+            obstacles: Obstacles::default(),
         }
     }
 

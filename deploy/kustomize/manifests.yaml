@@ -126,6 +126,57 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
+  # Nodes find each other before DNS has their addresses, and take the pod of a dead node out of the Services.
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames:
+      - flotilla-0
+      - flotilla-1
+      - flotilla-2
+      - flotilla-3
+      - flotilla-4
+      - flotilla-5
+      - flotilla-6
+      - flotilla-7
+      - flotilla-8
+      - flotilla-9
+      - flotilla-10
+      - flotilla-11
+      - flotilla-12
+      - flotilla-13
+      - flotilla-14
+      - flotilla-15
+      - flotilla-16
+      - flotilla-17
+      - flotilla-18
+      - flotilla-19
+      - flotilla-20
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods/status]
+    resourceNames:
+      - flotilla-0
+      - flotilla-1
+      - flotilla-2
+      - flotilla-3
+      - flotilla-4
+      - flotilla-5
+      - flotilla-6
+      - flotilla-7
+      - flotilla-8
+      - flotilla-9
+      - flotilla-10
+      - flotilla-11
+      - flotilla-12
+      - flotilla-13
+      - flotilla-14
+      - flotilla-15
+      - flotilla-16
+      - flotilla-17
+      - flotilla-18
+      - flotilla-19
+      - flotilla-20
+    verbs: [patch]
   # `flotilla cluster resize` scales the StatefulSet, and deletes the volumes of removed nodes.
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -351,9 +402,9 @@ spec:
               path: /startupz
               port: http
               scheme: HTTPS
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 2
-            failureThreshold: 300
+            failureThreshold: 600
           # Checks the process and its storage only. A lost quorum must not restart any pods.
           livenessProbe:
             httpGet:
@@ -368,7 +419,7 @@ spec:
               path: /readyz
               port: http
               scheme: HTTPS
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:

@@ -143,10 +143,9 @@ async fn decide(
 /// The HTTP response. `unavailable` is why this node cannot decide anything.
 fn respond(admission: &Admission, answer: &WebhookAnswer, unavailable: Option<String>) -> HttpResponse {
     let (mut response, is_undecided) = (HttpResponse::Ok(), answer.counted.decision == FAILED);
-    // The API server keeps using a connection after its node has left the Service.
-    if is_undecided || admission.readiness.is_stopping() {
-        response.force_close();
-    }
+    // The API server keeps using a connection after its node has left the Service. If the machine dies, each idle connection
+    // would let one review time out, however much later.
+    response.force_close();
     let Some(reason) = unavailable.filter(|_| is_undecided && !answer.response.allowed) else {
         return response.json(answer.review());
     };
@@ -204,8 +203,7 @@ fn log(answer: &WebhookAnswer, took: Duration) {
 }
 
 impl Admission {
-    /// Waits until the API server no longer sends reviews to this stopping node. Each response closes its connection: the API
-    /// server would not repeat a review that it sends while the node closes one.
+    /// Waits until the API server no longer sends reviews to this stopping node.
     pub(crate) async fn drain(&self) {
         let began = Instant::now();
         let is_called = || self.called.lock().is_some_and(|called| called.elapsed() < QUIET_FOR);

@@ -10,6 +10,9 @@ use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
 use crate::timestamp::{expiry, now};
 
+/// How long DNS may take to learn the new IP address of a node. The caches in Kubernetes need up to a minute.
+const DNS_FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
+
 /// The problems of this node. Blocks.
 pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     let mut found: Vec<_> = [stopping(node), audit(node), damage(node), certificate_name(node), admission(node)]
@@ -29,6 +32,8 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     );
     found.extend(upstreams(node));
     found.extend(running_images(node));
+    found.extend(failover(node));
+    found.extend(outdated_names(node));
     found.extend(tasks::failing(node));
     found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()
 }
@@ -69,6 +74,30 @@ fn running_images(node: &Node) -> Option<Problem> {
     let message = format!("retention and eviction may delete images that run in Kubernetes, because {reason}");
     let remedy = "Give the node an account that may list pods and workloads in all namespaces (docs/running.md)";
     Some(Problem::new(ProblemKind::RunningImagesUnprotected, &node.config.name, message, remedy))
+}
+
+fn failover(node: &Node) -> impl Iterator<Item = Problem> {
+    let blocked = node.obstacles.error().map(|error| {
+        let message = format!("a dead node would stay in the Services until Kubernetes notices, for about 50 s: {error}");
+        let remedy = "Check the API server, and upgrade the Helm chart: the nodes need `get` on their pods and `patch` on \
+                      their `pods/status`";
+        Problem::new(ProblemKind::FailoverSlow, &node.config.name, message, remedy)
+    });
+    let undone = node.obstacles.undone().into_iter().map(|pod| {
+        let message = format!("{pod} does not answer, but its kubelet has put it back into the Services");
+        let remedy = "Check the network between the pods, port 7000, and NetworkPolicies. Until then, pushes that reach it may fail";
+        Problem::new(ProblemKind::PodCutOff, pod, message, remedy)
+    });
+    blocked.into_iter().chain(undone)
+}
+
+fn outdated_names(node: &Node) -> impl Iterator<Item = Problem> {
+    node.consensus.hinted_for(DNS_FOLLOWS_WITHIN).into_iter().map(|(address, socket)| {
+        let message = format!("the node that advertises {address} only answers at {socket}");
+        let remedy =
+            "Make the name resolve to that IP address. Otherwise, the nodes may not find each other after a restart";
+        Problem::new(ProblemKind::NameOutdated, address, message, remedy)
+    })
 }
 
 fn upstreams(node: &Node) -> impl Iterator<Item = Problem> {

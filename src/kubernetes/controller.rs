@@ -34,7 +34,7 @@ impl<Authority: Fn() -> String> Controller<Authority> {
         let (mut watch, mut replicas) = (Watch::default(), usize::MAX);
         let mut pending: VecDeque<(u64, Notice)> = VecDeque::new();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            self.pause().await;
             let leads = self.consensus.leader() == Some(self.consensus.node_id());
             let mut problem = None;
             if leads {
@@ -55,6 +55,17 @@ impl<Authority: Fn() -> String> Controller<Authority> {
                 }
             }
             task.report(problem.map_or(Ok(()), |error| Err(error.context("cannot update objects in Kubernetes"))));
+        }
+    }
+
+    /// Waits for the next round. A new leader begins at once, because a new installation waits for its objects.
+    async fn pause(&self) {
+        let can_lead = || {
+            self.consensus.leader() == Some(self.consensus.node_id()) && self.consensus.identity().cluster_id.is_some()
+        };
+        let (began, could_lead) = (Instant::now(), can_lead());
+        while began.elapsed() < LOOK_EVERY && (could_lead || !can_lead()) {
+            tokio::time::sleep(LOOK_EVERY / 50).await;
         }
     }
 

@@ -2,9 +2,12 @@
 
 mod controller;
 mod events;
+mod failover;
 mod installation;
 pub(crate) mod machine;
 mod objects;
+mod outages;
+mod pods;
 mod running_images;
 mod stateful_set;
 pub(crate) mod survey;
@@ -33,6 +36,7 @@ use crate::documents::access::Permission;
 use crate::values::pem;
 pub(crate) use controller::Controller;
 pub(crate) use events::Notice;
+pub(crate) use failover::{Failover, Obstacles};
 pub(crate) use installation::Installation;
 
 /// The API group of the resource `repositories` in roles.

@@ -72,6 +72,12 @@ kinds! {
     PodsUnchecked = "pods_unchecked",
     /// A node may not list pods or workloads, so retention and eviction may delete images that run.
     RunningImagesUnprotected = "running_images_unprotected",
+    /// A node cannot take the pod of a dead node out of the Services.
+    FailoverSlow = "failover_slow",
+    /// A node does not answer the others, but its kubelet keeps its pod in the Services.
+    PodCutOff = "pod_cut_off",
+    /// For two minutes, a node has answered at its IP address but not under its name.
+    NameOutdated = "name_outdated",
     /// The clocks of two nodes differ by 5 s or more.
     ClockDiffers = "clock_differs",
     /// The nodes do not all have the same secret file.

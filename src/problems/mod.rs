@@ -101,7 +101,7 @@ struct OpenProblem {
 impl Problems {
     /// Replaces the list with what was found, and logs what has begun or ended.
     pub(crate) fn update(&self, found: Vec<Problem>, now: Instant) {
-        use ProblemKind::{ClockDiffers, PodsUnchecked, SecretsDiffer, UpgradeWaiting};
+        use ProblemKind::{ClockDiffers, FailoverSlow, PodCutOff, PodsUnchecked, SecretsDiffer, UpgradeWaiting};
         use ProblemKind::{CopiesMissing, CopiesUnchecked, LoginsRefused, NoQuorum, NodeAway, NodeBehind};
         let passing = [
             NoQuorum,
@@ -110,6 +110,8 @@ impl Problems {
             CopiesMissing,
             CopiesUnchecked,
             PodsUnchecked,
+            FailoverSlow,
+            PodCutOff,
             ClockDiffers,
             SecretsDiffer,
             UpgradeWaiting,

@@ -42,6 +42,16 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
+  # Nodes find each other before DNS has their addresses, and take the pod of a dead node out of the Services.
+  {{- range $resource, $verb := dict "pods" "get" "pods/status" "patch" }}
+  - apiGroups: [""]
+    resources: [{{ $resource }}]
+    resourceNames:
+      {{- range $ordinal := until 21 }}
+      - {{ $name }}-{{ $ordinal }}
+      {{- end }}
+    verbs: [{{ $verb }}]
+  {{- end }}
   # `flotilla cluster resize` scales the StatefulSet, and deletes the volumes of removed nodes.
   - apiGroups: [apps]
     resources: [statefulsets]

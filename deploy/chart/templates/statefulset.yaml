@@ -146,9 +146,9 @@ spec:
               path: /startupz
               port: http
               scheme: {{ $scheme }}
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 2
-            failureThreshold: 300
+            failureThreshold: 600
           # Checks the process and its storage only. A lost quorum must not restart any pods.
           livenessProbe:
             httpGet:
@@ -163,7 +163,7 @@ spec:
               path: /readyz
               port: http
               scheme: {{ $scheme }}
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:
