@@ -6,6 +6,7 @@ LABEL org.opencontainers.image.title="flotilla" \
       org.opencontainers.image.licenses="Apache-2.0"
 
 COPY LICENSE /LICENSE
+COPY THIRD-PARTY-NOTICES /THIRD-PARTY-NOTICES
 # Certificate authorities for outgoing TLS connections.
 COPY ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY passwd group /etc/
