@@ -17,6 +17,7 @@ mod http;
 mod incompatible;
 mod kubernetes;
 mod lifecycle;
+mod name_service;
 mod node;
 mod node_id;
 mod oci;
@@ -45,6 +46,7 @@ use flotilla_raft::network::Dialer;
 
 /// Runs the command line. Returns the exit code of the process.
 pub fn run() -> ExitCode {
+    name_service::use_built_in_sources();
     // The whole process uses one cryptography provider, which must be chosen before any connection is opened.
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         eprintln!("flotilla: another cryptography provider is already installed");

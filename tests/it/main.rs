@@ -59,6 +59,7 @@ mod retention;
 mod running;
 mod scrub;
 mod secrets;
+mod shipped;
 mod signatures;
 mod space;
 mod stand_in;
