@@ -6,10 +6,9 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use actix_web::{App, HttpResponse, HttpServer, web};
-use anyhow::Context as _;
 use flotilla_raft::{StartError, Stopped};
 use flotilla_storage::StorageError;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
@@ -29,6 +28,7 @@ pub(crate) async fn explain(
     listener: TcpListener,
     certificate: Option<Arc<PortCertificate>>,
     reason: &anyhow::Error,
+    stop_request: CancellationToken,
 ) -> anyhow::Result<()> {
     let reason = format!("{reason:#}");
     tracing::error!("this node cannot serve requests, because it needs another release: {reason}");
@@ -50,13 +50,8 @@ pub(crate) async fn explain(
     };
     let server = server.run();
     let handle = server.handle();
-    let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
     tokio::spawn(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
+        stop_request.cancelled().await;
         handle.stop(false).await;
     });
     Ok(server.await?)

@@ -32,6 +32,7 @@ pub mod properties;
 mod remote;
 mod running;
 mod secret;
+mod signals;
 mod signatures;
 mod timestamp;
 mod upkeep;
@@ -46,6 +47,7 @@ use flotilla_raft::network::Dialer;
 
 /// Runs the command line. Returns the exit code of the process.
 pub fn run() -> ExitCode {
+    signals::end_first_process();
     name_service::use_built_in_sources();
     // The whole process uses one cryptography provider, which must be chosen before any connection is opened.
     if rustls::crypto::ring::default_provider().install_default().is_err() {

@@ -8,7 +8,8 @@ use actix_web::web;
 use anyhow::Context as _;
 use flotilla_raft::{Consensus, Levels, NodeId, NodeRecord, Options, StartError, Task, WholeState as _};
 use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file, reserve, self_test};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use crate::audit::AuditLog;
@@ -26,7 +27,7 @@ use crate::peer_client::PeerClient;
 use crate::ports::{self, Ports, bind};
 use crate::secret::ClusterSecret;
 use crate::uploads::Uploads;
-use crate::{health, incompatible, node_id, secret};
+use crate::{health, incompatible, node_id, secret, signals};
 
 /// How long a node that finds no majority after its start waits before it serves its own state.
 const SERVE_ALONE_AFTER: Duration = Duration::from_secs(30);
@@ -48,10 +49,12 @@ const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
 /// # Errors
 /// Something cannot be opened or bound, or the node had to stop by itself.
 pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
+    let stop_request = signals::stop_request()?;
     ports::raise_file_limit();
     let (listen, kept) = (config.listen, config.clone());
-    match serve(config).await {
+    match serve(config, &stop_request).await {
         Err(reason) if incompatible::is_reason(&reason) => {
+            let starting = exit_on(&stop_request);
             // The probes use HTTPS, too.
             let certificate =
                 tokio::task::spawn_blocking(move || client_certificate(&kept, &ClusterSecret::open(&kept)?)).await?;
@@ -59,13 +62,27 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
                 tracing::error!(reason = format!("{problem:#}"), "cannot serve HTTPS");
                 None
             });
-            incompatible::explain(bind(listen, "listen").await?, certificate, &reason).await
+            let listener = bind(listen, "listen").await?;
+            drop(starting);
+            incompatible::explain(listener, certificate, &reason, stop_request).await
         }
         ended => ended,
     }
 }
 
-async fn serve(config: Config) -> anyhow::Result<()> {
+/// Until the handle is dropped, a signal ends the process at once, whatever it is waiting for. A node that serves no port has
+/// nothing to hand over, and every step of its start must survive a power cut anyway.
+fn exit_on(stop_request: &CancellationToken) -> AbortOnDropHandle<()> {
+    let requested = stop_request.clone().cancelled_owned();
+    AbortOnDropHandle::new(tokio::spawn(async {
+        requested.await;
+        tracing::info!("stopped during the start");
+        std::process::exit(0)
+    }))
+}
+
+async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Result<()> {
+    let starting = exit_on(stop_request);
     let config = Arc::new(config);
     let clients = bind(config.listen, "listen").await?;
     let peer_listener = bind(config.peer_listen, "peer_listen").await?;
@@ -108,7 +125,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         };
         blocking(read).await??
     };
-    let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref()).await {
+    let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref()).await
+    {
         // No login depends on it.
         Err(error) if config.auth == Auth::Off => {
             tracing::warn!(error = format!("{error:#}"), "cannot connect to Kubernetes");
@@ -122,6 +140,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let blobs = Blobs::new(consensus.clone(), disk, config.clone(), PeerClient::new(&dialer)?);
     let node = web::Data::new(Node::new(blobs, secret, certificates, audit, kubernetes, installation));
 
+    drop(starting);
     let ports = Ports::serve(&node, clients, peer_listener).await?;
     match first_policies {
         Ok(None) => {}
@@ -135,7 +154,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
     start_tasks(&node);
 
-    let ended = wait(&consensus).await.map_err(|problem| with_remedy(problem, &config));
+    let ended = wait(&consensus, stop_request).await.map_err(|problem| with_remedy(problem, &config));
     stop(&node, ports, ended.is_ok()).await;
     drop(lock);
     ended
@@ -335,12 +354,9 @@ async fn storage_failed(consensus: &Consensus) -> StorageError {
 }
 
 /// Waits for a signal, or for the node to stop by itself.
-async fn wait(consensus: &Consensus) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;
+async fn wait(consensus: &Consensus, stop_request: &CancellationToken) -> anyhow::Result<()> {
     tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        () = stop_request.cancelled() => Ok(()),
         problem = storage_failed(consensus) => Err(problem.into()),
         reason = consensus.stopped() => {
             // If storage is the reason, openraft only has a text.
@@ -348,6 +364,14 @@ async fn wait(consensus: &Consensus) -> anyhow::Result<()> {
             Err(anyhow::Error::new(reason).context("the node cannot continue"))
         }
     }
+}
+
+/// Whether the node is still starting, and has found no quorum. Then no client and no other node depends on it.
+fn is_waiting_for_quorum(node: &Node) -> bool {
+    let Node { consensus, readiness, .. } = node;
+    let voters: Vec<_> = consensus.members().iter().filter(|member| member.voter).map(|member| member.id).collect();
+    let found = voters.iter().filter(|id| **id == consensus.node_id() || consensus.reachable(**id)).count();
+    !readiness.is_started() && found <= voters.len() / 2
 }
 
 /// Waits until the other pods can do without this one, because Kubernetes may replace a pod while another is down. Does
@@ -395,7 +419,7 @@ async fn finish_requests(readiness: &Readiness, uploads: &Uploads, limit: Durati
 async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
     let (consensus, limit) = (&node.consensus, node.config.shutdown_timeout);
     tracing::info!("stopping");
-    if let Some(installation) = node.installation.as_ref().filter(|_| is_graceful) {
+    if let Some(installation) = node.installation.as_ref().filter(|_| is_graceful && !is_waiting_for_quorum(node)) {
         wait_for_others(consensus, installation, limit).await;
     }
     node.readiness.stop();

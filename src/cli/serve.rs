@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
@@ -9,6 +10,9 @@ use tracing_subscriber::EnvFilter;
 use super::input;
 use crate::config::{Config, Flags, LogFormat};
 use crate::lifecycle;
+
+/// How long a node that has stopped waits for its threads. One that looks up a name may hang for a minute if DNS is down.
+const THREADS_END_WITHIN: Duration = Duration::from_secs(2);
 
 /// Run a node until SIGTERM or Ctrl-C.
 ///
@@ -33,7 +37,9 @@ impl Serve {
             .enable_all()
             .build()
             .context("cannot start the runtime")?;
-        if let Err(error) = runtime.block_on(lifecycle::run(config)) {
+        let ended = runtime.block_on(lifecycle::run(config));
+        runtime.shutdown_timeout(THREADS_END_WITHIN);
+        if let Err(error) = ended {
             // Written to the log, so that the reason is also there in JSON format.
             tracing::error!("node stopped: {error:#}");
             return Ok(ExitCode::FAILURE);

@@ -60,6 +60,7 @@ mod running;
 mod scrub;
 mod secrets;
 mod shipped;
+mod signals;
 mod signatures;
 mod space;
 mod stand_in;

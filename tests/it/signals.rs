@@ -1,0 +1,166 @@
+//! SIGTERM and SIGINT end the first process of a container, whatever it is waiting for.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use chaos_tests::cluster::{Options, binary};
+use chaos_tests::process::Process;
+use chaos_tests::wait::{until, until_ok};
+use chaos_tests::{namespaces, ports};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+use crate::fixture::{SOON, on_cluster_with};
+use crate::stand_in::{Proxy, status};
+
+/// The program as the first process of a PID namespace.
+struct Container {
+    unshare: Process,
+    log: PathBuf,
+}
+
+impl Container {
+    fn start(folder: &Path, arguments: &str) -> Result<Self> {
+        let (mut command, log) = (Command::new("unshare"), folder.join("container.log"));
+        command.args(["--pid", "--fork", "--kill-child"]).arg(binary()?.canonicalize()?).args(arguments.split(' '));
+        command.current_dir(folder).stderr(File::create(&log)?);
+        Ok(Self { unshare: Process::start(command)?, log })
+    }
+
+    /// A node on free ports, with its data in `data`.
+    fn serve(folder: &Path, arguments: &str) -> Result<Self> {
+        let ports = ports::free(2)?;
+        let addresses = format!("--listen 127.0.0.1:{} --peer-listen 127.0.0.1:{}", ports[0], ports[1]);
+        Self::start(folder, format!("serve --data-dir data {addresses} {arguments}").trim_end())
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    async fn logs(&self, text: &str) -> Result<()> {
+        until(SOON, text, async || self.log().contains(text).then_some(())).await.with_context(|| self.log())
+    }
+
+    /// Sends one signal from outside, as a container runtime does, and expects this exit status.
+    async fn ends(mut self, signal: Signal, code: i32) -> Result<()> {
+        let child = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.unshare.id()))?;
+        kill_process(Pid::from_raw(child.trim().parse().with_context(|| self.log())?).context("a process")?, signal)?;
+        let ended = until(SOON, "the process ends", async || self.unshare.ended().ok().flatten()).await;
+        ensure!(ended.as_ref().is_ok_and(|ended| ended.code() == Some(code)), "{ended:?}: {}", self.log());
+        Ok(())
+    }
+}
+
+/// A folder with a named pipe at this path. Reading it takes for ever, as on a disk that hangs.
+fn with_pipe(name: &str) -> Result<(TempDir, PathBuf)> {
+    let folder = tempfile::tempdir()?;
+    fs::create_dir(folder.path().join("data"))?;
+    let pipe = folder.path().join(name);
+    ensure!(Command::new("mkfifo").arg(&pipe).status()?.success());
+    Ok((folder, pipe))
+}
+
+/// Waits until somebody reads the pipe, and keeps them waiting.
+async fn is_read(pipe: &Path) -> Result<std::os::fd::OwnedFd> {
+    let flags = rustix::fs::OFlags::WRONLY | rustix::fs::OFlags::NONBLOCK | rustix::fs::OFlags::CLOEXEC;
+    until_ok(SOON, "the pipe is read", async || Ok(rustix::fs::open(pipe, flags, rustix::fs::Mode::empty())?)).await
+}
+
+/// Writes `kubeconfig` for this API server.
+fn kubeconfig(folder: &Path, server: &str) -> Result<()> {
+    let contexts = "current-context: a\ncontexts: [{name: a, context: {cluster: a}}]";
+    Ok(fs::write(
+        folder.join("kubeconfig"),
+        format!("{contexts}\nclusters: [{{name: a, cluster: {{server: '{server}'}}}}]"),
+    )?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_ends_while_it_reads_a_file_that_never_arrives() -> Result<()> {
+    if !namespaces::allowed()? {
+        return Ok(());
+    }
+    for (file, arguments, signal, code) in [
+        ("flotilla.toml", "--config flotilla.toml", Signal::TERM, 143),
+        ("data/format", "", Signal::TERM, 0),
+        ("data/format", "", Signal::INT, 0),
+        ("kubeconfig", "--kubeconfig kubeconfig", Signal::TERM, 0),
+    ] {
+        let (folder, pipe) = with_pipe(file)?;
+        let container = Container::serve(folder.path(), arguments)?;
+        let _writer = is_read(&pipe).await.with_context(|| container.log())?;
+        container.ends(signal, code).await.context(file)?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_ends_while_it_asks_for_its_secret_or_needs_another_release() -> Result<()> {
+    if !namespaces::allowed()? {
+        return Ok(());
+    }
+    // The proxy needs one, and another test may have installed it.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let (folder, api_server) = (tempfile::tempdir()?, Proxy::start("")?);
+    let (asked, mut was_asked) = tokio::sync::watch::channel(());
+    api_server.now(move |_| asked.send(()).ok().and(status(429)));
+    kubeconfig(folder.path(), &api_server.url)?;
+    let container = Container::serve(folder.path(), "--kubeconfig kubeconfig --kubernetes-release a")?;
+    timeout(SOON, was_asked.changed()).await.with_context(|| container.log())??;
+    container.ends(Signal::TERM, 0).await?;
+
+    fs::write(folder.path().join("data/format"), "flotilla 999\nrelease 99.0.0\n")?;
+    let container = Container::serve(folder.path(), "")?;
+    container.logs("needs another release").await?;
+    container.ends(Signal::TERM, 0).await
+}
+
+/// If it had a quorum, the pod would wait until the others can do without it.
+#[test]
+fn a_pod_ends_while_it_waits_for_its_peers() -> Result<()> {
+    if !namespaces::allowed()? {
+        return Ok(());
+    }
+    on_cluster_with(Options::default(), async |cluster| {
+        cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;
+        cluster.nodes().iter().for_each(|node| node.kill());
+        let (node, api_server) = (cluster.node(0), Proxy::start("")?);
+        api_server.now(|_| status(500));
+        kubeconfig(cluster.folder(), &api_server.url)?;
+        let arguments = format!(
+            "serve --name {} --data-dir {} --secret-file {} --listen {} --peer-listen {4} --peer-advertise {4} --auth off \
+             --kubeconfig kubeconfig --kubernetes-release a --shutdown-timeout 10m",
+            node.name,
+            node.data_dir.display(),
+            cluster.secret_file().display(),
+            node.url.trim_start_matches("http://"),
+            node.peer_address,
+        );
+        let (container, client) = (Container::start(cluster.folder(), &arguments)?, cluster.client_of(node));
+        let alive = until_ok(SOON, "the node is alive", async || Ok(client.get("/healthz").await?.expect(&[200])?));
+        alive.await.with_context(|| container.log())?;
+        container.ends(Signal::TERM, 0).await
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_end_while_they_wait_for_a_node() -> Result<()> {
+    if !namespaces::allowed()? {
+        return Ok(());
+    }
+    for (command, signal, code) in
+        [("export archive", Signal::TERM, 143), ("export archive", Signal::INT, 130), ("import URL", Signal::TERM, 143)]
+    {
+        let (folder, silent) = (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0").await?);
+        let url = format!("http://{}", silent.local_addr()?);
+        let container = Container::start(folder.path(), &format!("{command} --url URL").replace("URL", &url))?;
+        let _connection = timeout(SOON, silent.accept()).await.with_context(|| container.log())??;
+        container.ends(signal, code).await.context(command)?;
+    }
+    Ok(())
+}
