@@ -125,7 +125,7 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
         };
         blocking(read).await??
     };
-    let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref()).await
+    let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref(), config.kubernetes_release.as_deref()).await
     {
         // No login depends on it.
         Err(error) if config.auth == Auth::Off => {

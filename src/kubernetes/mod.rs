@@ -8,10 +8,12 @@ pub(crate) mod machine;
 mod objects;
 mod outages;
 mod pods;
+mod recent;
 mod running_images;
 mod stateful_set;
 pub(crate) mod survey;
 mod webhooks;
+mod workloads;
 
 use std::convert::Infallible;
 use std::fmt;
@@ -23,6 +25,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use flotilla_raft::RepositoryName;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use http::HeaderValue;
+use http::header::USER_AGENT;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::api::PostParams;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
@@ -38,6 +42,9 @@ pub(crate) use controller::Controller;
 pub(crate) use events::Notice;
 pub(crate) use failover::{Failover, Obstacles};
 pub(crate) use installation::Installation;
+pub(crate) use recent::Age;
+use recent::Recent;
+use workloads::Workloads;
 
 /// The API group of the resource `repositories` in roles.
 const GROUP: &str = "flotilla";
@@ -46,7 +53,7 @@ const GROUP: &str = "flotilla";
 const ANSWER_LIFETIME: Duration = Duration::from_secs(30);
 const FAILURE_LIFETIME: Duration = Duration::from_secs(5);
 
-/// How long a request waits for the API server.
+/// How long a request waits for the API server, unless it is part of a list.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
 /// The most questions about permissions that may wait at once.
@@ -68,6 +75,12 @@ const DIRECT: &str = "http://direct.invalid/";
 #[derive(Clone)]
 pub(crate) struct Kubernetes {
     client: Client,
+    /// For lists, which have their own time limits and repeats.
+    lists: Arc<Client>,
+    /// The name of this installation, if it is one.
+    release: Option<Arc<str>>,
+    workloads: Arc<Recent<Workloads>>,
+    platforms: Arc<Recent<Vec<String>>>,
     answers: Arc<Cache<Question, (CachedAnswer, Instant)>>,
     /// How many questions each account may cause.
     rates: Arc<Cache<ServiceAccount, Arc<DefaultDirectRateLimiter>>>,
@@ -123,6 +136,10 @@ impl fmt::Display for ServiceAccount {
 
 /// A client for the API server. `None` outside of a pod without a file, and in pods that have no token.
 async fn client(file: Option<&Path>) -> anyhow::Result<Option<Client>> {
+    configuration(file).await?.map(client_for).transpose()
+}
+
+async fn configuration(file: Option<&Path>) -> anyhow::Result<Option<Config>> {
     let mut config = match file {
         Some(file) => read_kubeconfig(file).await.with_context(|| format!("kubeconfig: {}", file.display()))?,
         None => match Config::incluster() {
@@ -134,8 +151,12 @@ async fn client(file: Option<&Path>) -> anyhow::Result<Option<Client>> {
     config.read_timeout = Some(ANSWER_LIMIT);
     // Otherwise, the time for which a connection was idle counts towards the next response.
     config.reset_reader_on_write = true;
-    let client = Client::try_from(config).map_err(pem::without_content);
-    client.context("cannot connect to the API server of Kubernetes").map(Some)
+    config.headers.push((USER_AGENT, HeaderValue::from_static(concat!("flotilla/", env!("CARGO_PKG_VERSION")))));
+    Ok(Some(config))
+}
+
+fn client_for(config: Config) -> anyhow::Result<Client> {
+    Client::try_from(config).map_err(pem::without_content).context("cannot connect to the API server of Kubernetes")
 }
 
 /// Reads a kubeconfig file. The connection is direct, as in a pod: `HTTPS_PROXY` is for other registries and issuers.
@@ -165,14 +186,20 @@ async fn read_kubeconfig(file: &Path) -> anyhow::Result<Config> {
 
 impl Kubernetes {
     /// Connects as this file says, or as the ServiceAccount of this pod. `None` outside of a pod, and in pods that have
-    /// no token.
+    /// no token. `release` is the name of this installation, if it is one.
     ///
     /// # Errors
     /// The file is invalid.
-    pub(crate) async fn connect(file: Option<&Path>) -> anyhow::Result<Option<Self>> {
-        let Some(client) = client(file).await? else { return Ok(None) };
+    pub(crate) async fn connect(file: Option<&Path>, release: Option<&str>) -> anyhow::Result<Option<Self>> {
+        let Some(config) = configuration(file).await? else { return Ok(None) };
+        let mut for_lists = config.clone();
+        (for_lists.read_timeout, for_lists.default_retry) = (None, false);
         Ok(Some(Self {
-            client,
+            client: client_for(config)?,
+            lists: Arc::new(client_for(for_lists)?),
+            release: release.map(Arc::from),
+            workloads: Arc::default(),
+            platforms: Arc::default(),
             answers: Arc::new(Cache::new(REMEMBERED_MAX)),
             rates: Arc::new(Cache::new(REMEMBERED_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),

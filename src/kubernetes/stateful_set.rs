@@ -1,14 +1,17 @@
 //! The StatefulSet of an installation: its size, its volumes and its Events.
 
+use std::sync::Once;
+
 use anyhow::Context as _;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::json;
+use tokio::time::timeout;
 
-use super::Installation;
 use super::events::Notice;
+use super::{ANSWER_LIMIT, Installation};
 use crate::timestamp::rfc3339;
 
 /// What the StatefulSet asks for.
@@ -40,7 +43,9 @@ impl Installation {
     /// # Errors
     /// The API server does not answer, or refuses.
     pub(crate) async fn size(&self) -> anyhow::Result<Option<Size>> {
-        let found = match self.stateful_sets().get_opt(&self.name).await {
+        // A node that stops waits for this, and the client would repeat a limited request for minutes.
+        let found = timeout(ANSWER_LIMIT, self.stateful_sets().get_opt(&self.name)).await;
+        let found = match found.with_context(|| format!("cannot read the StatefulSet {}: no answer", self.name))? {
             // `helm uninstall` deletes the account and its permissions, too, while the pods are still ending.
             Err(kube::Error::Api(refused)) if matches!(refused.code, 401 | 403) => return Ok(None),
             found => found.with_context(|| format!("cannot read the StatefulSet {}", self.name))?,
@@ -61,7 +66,8 @@ impl Installation {
     /// # Errors
     /// The API server does not answer.
     pub(crate) async fn volume_bytes(&self, pod: &str) -> anyhow::Result<Option<u64>> {
-        let set = if_allowed(self.stateful_sets().get_opt(&self.name).await);
+        static WARNED: [Once; 2] = [Once::new(), Once::new()];
+        let set = if_allowed(self.stateful_sets().get_opt(&self.name).await, "StatefulSet", &WARNED[0]);
         let set = set.with_context(|| format!("cannot read the StatefulSet {}", self.name))?;
         let Some(spec) = set.and_then(|set| set.spec) else { return Ok(None) };
         let mut templates = spec.volume_claim_templates.into_iter().flatten();
@@ -69,8 +75,8 @@ impl Installation {
             return Ok(None);
         };
         let name = format!("data-{pod}");
-        let claim =
-            if_allowed(Api::<PersistentVolumeClaim>::default_namespaced(self.client.clone()).get_opt(&name).await);
+        let claims = Api::<PersistentVolumeClaim>::default_namespaced(self.client.clone());
+        let claim = if_allowed(claims.get_opt(&name).await, "PersistentVolumeClaim", &WARNED[1]);
         let claim = claim.with_context(|| format!("cannot read the PersistentVolumeClaim {name}"))?;
         Ok(requested_bytes(template).max(claim.and_then(requested_bytes)))
     }
@@ -121,14 +127,24 @@ impl Installation {
             "count": 1,
         }))?;
         let events = Api::<Event>::default_namespaced(self.client.clone());
-        events.create(&PostParams::default(), &event).await.map(drop).context("cannot create an Event")
+        let created = timeout(ANSWER_LIMIT, events.create(&PostParams::default(), &event)).await;
+        created.context("cannot create an Event: no answer")?.map(drop).context("cannot create an Event")
     }
 }
 
-/// Treats an object that this account may not read as missing. Older charts do not let it read claims.
-fn if_allowed<T>(found: kube::Result<Option<T>>) -> kube::Result<Option<T>> {
+/// Treats an object that this account may not read as missing, and logs that once. Older charts do not let it read claims.
+fn if_allowed<T>(found: kube::Result<Option<T>>, kind: &str, warned: &Once) -> kube::Result<Option<T>> {
     match found {
-        Err(kube::Error::Api(refused)) if matches!(refused.code, 401 | 403) => Ok(None),
+        Err(kube::Error::Api(refused)) if matches!(refused.code, 401 | 403) => {
+            warned.call_once(|| {
+                tracing::warn!(
+                    reason = refused.message,
+                    "this node may not read its {kind}, so it may not know the size of its volume: upgrade the chart, or \
+                     allow its ServiceAccount to get the {kind}"
+                );
+            });
+            Ok(None)
+        }
         found => found,
     }
 }

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use flotilla_storage::Digest;
 use serde_json::Value;
 
-use super::objects::{WITH_IMAGES, each_object, items};
-use super::{ANSWER_LIMIT, Kubernetes};
+use super::objects::{each_object, get, items, refusal};
+use super::{Age, Kubernetes};
 
 /// The most different images in a survey.
 const IMAGES_MAX: usize = 100_000;
 
 /// The state of a cluster.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Survey {
     /// By their names, as workloads write them.
     pub(crate) images: BTreeMap<String, Usage>,
@@ -24,10 +24,12 @@ pub(crate) struct Survey {
     /// On how many machines it does not run yet.
     pub(crate) not_set_up: u64,
     pub(crate) webhook: WebhookReach,
+    /// `NAMESPACE/NAME` of the DaemonSet of `node-setup`.
+    node_setup: Option<String>,
 }
 
 /// What uses an image.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Usage {
     /// The number of pods in each namespace that names it.
     pub(crate) pods: BTreeMap<String, u64>,
@@ -38,7 +40,7 @@ pub(crate) struct Usage {
 }
 
 /// Which pods the validating webhook sees.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum WebhookReach {
     /// The chart did not install this registry, so the name of the webhook's configuration is not known.
     #[default]
@@ -64,26 +66,11 @@ impl WebhookReach {
 }
 
 impl Kubernetes {
-    /// Lists the images of all pods and workloads. `release` is the name of this installation, if it is one.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
-    pub(crate) async fn survey(&self, release: Option<&str>) -> anyhow::Result<Survey> {
-        let mut survey = Survey::default();
+    /// A survey to which no workload has been added yet.
+    pub(super) async fn empty_survey(&self) -> anyhow::Result<Survey> {
+        let release = self.release.as_deref();
         let node_setup = release.map(|release| format!("{}/{release}-node-setup", self.client.default_namespace()));
-        for (path, kind, place) in WITH_IMAGES {
-            each_object(&self.client, path, |object| {
-                let spec = object.pointer(place).unwrap_or(&Value::Null);
-                if kind == "DaemonSet" && node_setup.as_ref() == Some(&name_of(object)) {
-                    survey.add_node_setup(spec, &object["status"]);
-                }
-                survey.add(kind, object, spec);
-                ensure!(survey.images.len() <= IMAGES_MAX, "more than {IMAGES_MAX} images are in use");
-                Ok(())
-            })
-            .await?;
-        }
-        survey.webhook = match release {
+        let webhook = match release {
             Some(release) => self.webhook_reach(release).await?,
             // The name that `flotilla policy webhooks` uses. They may have another one.
             None => match self.webhook_reach("flotilla").await? {
@@ -91,16 +78,20 @@ impl Kubernetes {
                 reach => reach,
             },
         };
-        Ok(survey)
+        Ok(Survey { webhook, node_setup, ..Survey::default() })
     }
 
     /// The platforms of the machines, such as `linux/amd64`.
     ///
     /// # Errors
-    /// As [`Kubernetes::survey`].
+    /// The API server does not answer, or refuses.
     pub(crate) async fn platforms(&self) -> anyhow::Result<Vec<String>> {
+        Ok(self.platforms.get(Age::Recent, || self.clone().list_platforms()).await?.to_vec())
+    }
+
+    async fn list_platforms(self) -> anyhow::Result<Vec<String>> {
         let mut platforms = BTreeSet::new();
-        each_object(&self.client, "/api/v1/nodes", |node| {
+        each_object(&self.lists, "/api/v1/nodes", |node| {
             let label = |name: &str| node["metadata"]["labels"][name].as_str();
             let both = label("kubernetes.io/os").zip(label("kubernetes.io/arch"));
             platforms.extend(both.map(|(os, architecture)| format!("{os}/{architecture}")));
@@ -112,13 +103,13 @@ impl Kubernetes {
 
     async fn webhook_reach(&self, release: &str) -> anyhow::Result<WebhookReach> {
         let path = format!("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations/{release}");
-        let found = self.client.request::<Value>(http::Request::get(&path).body(Vec::new())?);
-        let found =
-            match tokio::time::timeout(ANSWER_LIMIT, found).await.with_context(|| format!("{path}: no answer"))? {
-                // The chart only grants the permission together with the webhooks.
-                Err(kube::Error::Api(refused)) if matches!(refused.code, 403 | 404) => return Ok(WebhookReach::None),
-                found => found.context(path)?,
-            };
+        let found = match get(&self.lists, &path, "").await {
+            // The chart only grants the permission together with the webhooks.
+            Err(error) if refusal(&error).is_some_and(|refusal| matches!(refusal.code, 403 | 404)) => {
+                return Ok(WebhookReach::None);
+            }
+            found => found?,
+        };
         let webhook = &found["webhooks"][0];
         let excludes = |term: &&Value| term["key"] == "kubernetes.io/metadata.name" && term["operator"] == "NotIn";
         let except = items(&webhook["namespaceSelector"]["matchExpressions"]).filter(excludes);
@@ -129,8 +120,19 @@ impl Kubernetes {
 }
 
 impl Survey {
-    fn add(&mut self, kind: &str, object: &Value, spec: &Value) {
-        if !can_start(kind, object) {
+    /// Fails if the survey has stopped counting images.
+    pub(super) fn check_size(&self) -> anyhow::Result<()> {
+        ensure!(self.images.len() <= IMAGES_MAX, "more than {IMAGES_MAX} images are in use");
+        Ok(())
+    }
+
+    /// Adds a pod or workload, which has the specification of a pod at `place`.
+    pub(super) fn add(&mut self, kind: &str, object: &Value, place: &str) {
+        let spec = object.pointer(place).unwrap_or(&Value::Null);
+        if kind == "DaemonSet" && self.node_setup == Some(name_of(object)) {
+            self.add_node_setup(spec, &object["status"]);
+        }
+        if !can_start(kind, object) || self.images.len() > IMAGES_MAX {
             return;
         }
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();

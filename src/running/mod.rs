@@ -22,8 +22,8 @@ use crate::config::Config;
 use crate::documents::Document;
 use crate::documents::image_reference::ImageReference;
 use crate::http::error::{Code, HttpError};
-use crate::kubernetes::Kubernetes;
 use crate::kubernetes::survey::Survey;
+use crate::kubernetes::{Age, Kubernetes};
 use crate::oci::Oci;
 use crate::oci::extract::Reference;
 use crate::oci::platform::Platform;
@@ -32,6 +32,12 @@ pub(crate) use report::{RunningImage, RunningImages, StoppedImage, used_by};
 
 /// How often the leader counts the images for the metric. It lists all pods for that.
 const COUNT_EVERY: Duration = Duration::from_secs(10 * 60);
+
+/// How long a request waits for the lists of Kubernetes. Commands give up after a minute.
+const REPORT_WITHIN: Duration = Duration::from_secs(50);
+
+/// The same for a block or a new policy, which may be urgent, and can do without the lists.
+const PREVIEW_WITHIN: Duration = Duration::from_secs(10);
 
 /// Answers questions about what runs. Cheap to clone.
 #[derive(Clone)]
@@ -64,7 +70,12 @@ impl Running {
     pub(crate) fn start(&self, tasks: &Tasks) {
         if self.is_connected() && self.config.kubernetes_release.is_some() {
             tasks.every("running images", COUNT_EVERY, self, |this| async move {
-                if this.leads() { this.images(&[]).await.map(drop) } else { Ok(()) }
+                if !this.leads() {
+                    return Ok(());
+                }
+                // Unlike a request, this can wait for a walk however long it takes.
+                this.kubernetes()?.workloads(Age::Recent).await.map_err(unknown)?;
+                this.images(&[]).await.map(drop)
             });
         }
     }
@@ -98,18 +109,22 @@ impl Running {
         self.kubernetes.as_ref().ok_or_else(|| HttpError::not_found(Code::Unsupported, message))
     }
 
-    /// Asks Kubernetes what runs.
+    /// What runs, for a change that must not wait long.
     ///
     /// # Errors
-    /// 404 without Kubernetes, 503 if it does not answer or refuses.
+    /// 404 without Kubernetes, 503 if it does not answer in time or refuses.
     pub(crate) async fn survey(&self) -> Result<Survey, HttpError> {
-        self.kubernetes()?.survey(self.config.kubernetes_release.as_deref()).await.map_err(unknown)
+        self.survey_within(PREVIEW_WITHIN).await
+    }
+
+    async fn survey_within(&self, limit: Duration) -> Result<Survey, HttpError> {
+        within(limit, self.kubernetes()?.workloads(Age::Recent)).await?.survey().cloned().map_err(unknown)
     }
 
     /// The platforms of the machines. A cluster that has none at the moment most likely gets those of this node.
     async fn platforms(&self) -> Result<Vec<Platform>, HttpError> {
         let own = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
-        let found = self.kubernetes()?.platforms().await.map_err(unknown)?;
+        let found = within(REPORT_WITHIN, self.kubernetes()?.platforms()).await?;
         Ok(if found.is_empty() { vec![own.to_owned()] } else { found })
     }
 
@@ -118,7 +133,7 @@ impl Running {
     /// # Errors
     /// Those of [`Running::survey`], or no decision is possible.
     pub(crate) async fn images(&self, mirrored: &[String]) -> Result<RunningImages, HttpError> {
-        let (mut survey, platforms) = (self.survey().await?, self.platforms().await?);
+        let (mut survey, platforms) = futures::try_join!(self.survey_within(REPORT_WITHIN), self.platforms())?;
         survey.mirrored.extend(mirrored.iter().cloned());
         let (placed, rules) = (placed(&survey), self.admission.image_rules().await?);
         let revision = self.consensus.applied_index();
@@ -181,6 +196,12 @@ fn placed(survey: &Survey) -> Arc<[Placed]> {
         .iter()
         .flat_map(|(image, usage)| usage.pods.keys().map(|namespace| (namespace.clone(), image.clone())));
     all.filter(|(namespace, _)| survey.webhook.includes(namespace)).collect()
+}
+
+/// Waits for a list. After the limit, it is still completed for the next request.
+async fn within<T>(limit: Duration, listed: impl Future<Output = anyhow::Result<T>>) -> Result<T, HttpError> {
+    let late = |_| Err(anyhow::anyhow!("the API server has not sent all lists within {limit:?}; try again"));
+    tokio::time::timeout(limit, listed).await.unwrap_or_else(late).map_err(unknown)
 }
 
 fn unknown(error: anyhow::Error) -> HttpError {

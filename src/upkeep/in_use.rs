@@ -11,6 +11,7 @@ use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
+use crate::kubernetes::Age;
 
 /// How often to check whether something deletes images, so that the permissions in Kubernetes matter.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -32,12 +33,14 @@ pub(crate) struct InUse {
     digests: HashSet<(RepositoryName, Digest)>,
     /// The repositories of signers. The images that their signatures belong to are elsewhere.
     signatures: HashSet<RepositoryName>,
+    /// When Kubernetes was asked, by the cluster's clock. Pods that were created later may be missing.
+    listed_ms: Option<u64>,
 }
 
 impl InUse {
     /// Finds the images in these references. This registry may have names that it does not know, so an image counts
     /// under the name of its repository, whatever its registry is.
-    fn of(references: HashSet<String>, rules: &ImageRules) -> Self {
+    fn of(references: &HashSet<String>, rules: &ImageRules) -> Self {
         let mut used = Self::default();
         for text in references {
             // The status of a container may contain other ids.
@@ -49,6 +52,11 @@ impl InUse {
             }
         }
         used
+    }
+
+    /// Whether a pull at this time may have been for a pod that the list does not have.
+    pub(crate) fn may_miss(&self, pulled_ms: u64) -> bool {
+        self.listed_ms.is_some_and(|listed_ms| pulled_ms >= listed_ms)
     }
 
     pub(super) fn holds_signatures(&self, repository: &RepositoryName) -> bool {
@@ -78,26 +86,47 @@ impl InUse {
 }
 
 impl Upkeep {
-    /// The images that are in use now.
+    /// The images that are in use now: a deleted image may be lost for good, so no earlier list counts.
     ///
     /// # Errors
     /// The API server does not say what runs, so nothing may be deleted.
     pub(crate) async fn in_use(&self) -> Result<InUse, CollectError> {
+        self.in_use_by(Age::New).await
+    }
+
+    /// The images that were in use a few seconds ago. See [`InUse::may_miss`].
+    ///
+    /// # Errors
+    /// As [`Upkeep::in_use`].
+    pub(crate) async fn recently_in_use(&self) -> Result<InUse, CollectError> {
+        self.in_use_by(Age::Recent).await
+    }
+
+    /// Whether finding the images in use needs the API server.
+    pub(crate) fn asks_kubernetes(&self) -> bool {
+        self.own.kubernetes.is_some()
+    }
+
+    async fn in_use_by(&self, age: Age) -> Result<InUse, CollectError> {
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
         let signers = blocking(move || documents.signers(&registry)).await??;
         let signatures = signers.iter().filter_map(|signer| signer.repository.clone()).collect();
         let Some(kubernetes) = &self.own.kubernetes else { return Ok(InUse { signatures, ..InUse::default() }) };
-        let images = kubernetes.images().await.map_err(CollectError::Kubernetes)?;
+        let found = kubernetes.workloads(age).await.map_err(CollectError::Kubernetes)?;
         // The chart grants these permissions. Elsewhere, an account may only be meant for logins, and disks would fill up if
         // nothing were deleted.
         if self.own.installation.is_none() {
-            self.own.permissions.lock().forbidden = images.forbidden;
-        } else if !images.forbidden.is_empty() {
-            return Err(CollectError::Kubernetes(anyhow!("this node may not list {}", images.forbidden.join(", "))));
+            self.own.permissions.lock().forbidden = found.forbidden.clone();
+        } else if !found.forbidden.is_empty() {
+            return Err(CollectError::Kubernetes(anyhow!("this node may not list {}", found.forbidden.join(", "))));
         }
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
-        let rules = blocking(move || documents.settings(&registry).map(|settings| ImageRules::of(&settings))).await??;
-        Ok(InUse { signatures, ..InUse::of(images.references, &rules) })
+        let listed_ms = Some(self.consensus.now_ms().saturating_sub(found.began.elapsed().as_millis() as u64));
+        let in_use = blocking(move || {
+            let rules = documents.settings(&registry).map(|settings| ImageRules::of(&settings));
+            rules.map(|rules| InUse { signatures, listed_ms, ..InUse::of(&found.images.references, &rules) })
+        });
+        Ok(in_use.await??)
     }
 
     /// Why this node may delete images that run in Kubernetes; `None` if it does not.
@@ -139,7 +168,7 @@ mod tests {
         let settings = r#"{"kind":"settings","aliases":[{"images":"docker.io/**","repositories":"mirror/**"}]}"#;
         let references = ["reg:5000/team/app:v1".to_owned(), format!("other/team/app@{digest}"), "nginx".to_owned()];
         let rules = ImageRules::parse(settings).expect("settings");
-        let used = InUse::of(references.into_iter().collect(), &rules);
+        let used = InUse::of(&references.into_iter().collect(), &rules);
         let name = |name: &str| name.parse::<RepositoryName>().expect("a name");
         let tag = |tag: &str| tag.parse::<Tag>().expect("a tag");
         assert!(used.has_tag(&name("team/app"), &tag("v1")) && !used.has_tag(&name("team/app"), &tag("v2")));

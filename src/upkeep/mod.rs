@@ -27,6 +27,7 @@ use crate::http::readiness::Readiness;
 use crate::kubernetes::{Installation, Kubernetes};
 use byte_rate::Rate;
 use confirmation::Questions;
+pub(crate) use in_use::InUse;
 use in_use::ListPermissions;
 use scrub::Scrub;
 

@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::{Cached, Fetcher, UPSTREAM_ACTOR};
 use crate::blocking::blocking;
 use crate::oci::manifests::FETCHED_LEVEL;
+use crate::upkeep::InUse;
 
 /// The name of the eviction in the history of tags.
 const ACTOR: &str = "eviction";
@@ -29,11 +30,27 @@ const FREED_PART: u64 = 20;
 /// How long to wait until this node has applied an eviction.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a quota counts as full after nothing could be deleted. Each attempt asks Kubernetes what runs.
+/// How long a quota counts as full after nothing could be deleted.
 const FULL_FOR: Duration = Duration::from_secs(10);
 
-/// The quota for which nothing could be deleted, and when.
-pub(super) type Full = Option<(String, Instant)>;
+/// The same if each attempt lists all pods and workloads in Kubernetes.
+const FULL_FOR_IN_KUBERNETES: Duration = Duration::from_secs(60);
+
+/// How long a pull waits for that list. After that, it is served without being stored, and room is made for the next one.
+const LISTED_WITHIN: Duration = Duration::from_secs(3);
+
+/// The quotas for which nothing could be deleted, and when.
+pub(super) type Full = HashMap<String, Instant>;
+
+/// What a repository needs room for.
+#[derive(Clone)]
+struct Shortage {
+    quota: Quota,
+    repository: RepositoryName,
+    /// A manifest or blob, and its size in bytes.
+    needed: Digest,
+    size: u64,
+}
 
 type Images = HashSet<(RepositoryName, Digest)>;
 
@@ -56,40 +73,24 @@ impl Fetcher {
     pub(super) async fn make_room(&self, cached: &Cached, needed: &Digest, size: u64) -> Result<bool, StorageError> {
         let (registry, rules) = (self.0.consensus.registry(), self.0.consensus.rules());
         let mut quotas: Vec<_> = rules.quotas(&cached.repository).collect();
-        let lacks = |quota: &Quota, size: u64| {
-            Ok::<_, StorageError>(registry.used_bytes(quota, &cached.repository)?.saturating_add(size) > quota.bytes)
-        };
         // Whatever is deleted for a narrow quota also makes room in the others.
         quotas.sort_by_key(|quota| Reverse(quota.repositories.len()));
+        let full_for = if self.0.upkeep.asks_kubernetes() { FULL_FOR_IN_KUBERNETES } else { FULL_FOR };
         for quota in quotas {
-            if !lacks(quota, size)? {
+            let shortage =
+                Shortage { quota: quota.clone(), repository: cached.repository.clone(), needed: *needed, size };
+            if !self.lacks(&shortage, size)? {
                 continue;
             }
             let mut full = self.0.full.lock().await;
-            let is_full = |(name, since): &(String, Instant)| *name == quota.repositories && since.elapsed() < FULL_FOR;
-            let is_known = full.as_ref().is_some_and(is_full);
-            let mut is_useful = !is_known && self.0.consensus.level() >= FETCHED_LEVEL;
-            let wanted = size.max(quota.bytes / FREED_PART);
-            while is_useful && lacks(quota, wanted)? {
-                is_useful = false;
-                let (images, bytes) = self.unneeded(quota.clone(), *needed).await?;
-                let used = registry.used_bytes(quota, &cached.repository)?;
-                // They would be deleted in vain.
-                if images.len() < FOUND_MAX && used.saturating_add(size) > quota.bytes.saturating_add(bytes) {
-                    break;
-                }
-                for image in images {
-                    if !lacks(quota, wanted)? {
-                        break;
-                    }
-                    is_useful |= self.evict(image).await;
-                }
+            full.retain(|_, since| since.elapsed() < full_for);
+            let may_evict = !full.contains_key(&quota.repositories) && self.0.consensus.level() >= FETCHED_LEVEL;
+            if may_evict && !self.evict_for(&shortage).await? {
+                tokio::spawn(self.clone().evict_later(shortage.clone()));
             }
-            if lacks(quota, size)? {
-                // Otherwise, frequent pulls would put off the next attempt for ever.
-                if !is_known {
-                    *full = Some((quota.repositories.clone(), Instant::now()));
-                }
+            if self.lacks(&shortage, size)? {
+                // The first time stays. Otherwise, frequent pulls would put off the next attempt for ever.
+                full.entry(quota.repositories.clone()).or_insert_with(Instant::now);
                 // The state machine decides whether the blob belongs to a signature.
                 return registry.has_room_for_signature(&rules, &cached.repository, size);
             }
@@ -97,16 +98,63 @@ impl Fetcher {
         Ok(true)
     }
 
-    /// The fetched images below a quota that were pulled longest ago, oldest first, and their size in bytes. Leaves out those
-    /// that are in use or have an immutable tag or one that somebody set, and those that need `needed`.
-    async fn unneeded(&self, quota: Quota, needed: Digest) -> Result<(Vec<Unneeded>, u64), StorageError> {
-        let in_use = match self.0.upkeep.in_use().await {
-            Ok(in_use) => in_use,
-            Err(error) => {
-                tracing::warn!(%error, "cannot make room for images of other registries");
-                return Ok((Vec::new(), 0));
+    /// Whether `size` bytes more would exceed the quota.
+    fn lacks(&self, Shortage { quota, repository, .. }: &Shortage, size: u64) -> Result<bool, StorageError> {
+        Ok(self.0.consensus.registry().used_bytes(quota, repository)?.saturating_add(size) > quota.bytes)
+    }
+
+    /// Deletes images until there is room, if that is possible. Returns false if Kubernetes takes too long to say what runs.
+    async fn evict_for(&self, shortage: &Shortage) -> Result<bool, StorageError> {
+        let (Shortage { quota, repository, needed, size }, upkeep) = (shortage, &self.0.upkeep);
+        let patience = if upkeep.asks_kubernetes() { LISTED_WITHIN } else { Duration::MAX };
+        let (wanted, mut is_useful) = ((quota.bytes / FREED_PART).max(*size), true);
+        while is_useful && self.lacks(shortage, wanted)? {
+            is_useful = false;
+            let Ok(in_use) = tokio::time::timeout(patience, self.in_use()).await else { return Ok(false) };
+            let Some(in_use) = in_use else { break };
+            let (images, bytes) = self.unneeded(quota.clone(), *needed, in_use).await?;
+            let used = self.0.consensus.registry().used_bytes(quota, repository)?;
+            // They would be deleted in vain.
+            if images.len() < FOUND_MAX && used.saturating_add(*size) > quota.bytes.saturating_add(bytes) {
+                break;
             }
-        };
+            for image in images {
+                if !self.lacks(shortage, wanted)? {
+                    break;
+                }
+                is_useful |= self.evict(image).await;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Makes room once Kubernetes has said what runs. No pull waits in the meantime.
+    async fn evict_later(self, shortage: Shortage) {
+        if self.in_use().await.is_none() {
+            return;
+        }
+        let mut full = self.0.full.lock().await;
+        match self.evict_for(&shortage).await.and_then(|_| self.lacks(&shortage, shortage.size)) {
+            Ok(true) => drop(full.insert(shortage.quota.repositories, Instant::now())),
+            Ok(false) => drop(full.remove(&shortage.quota.repositories)),
+            Err(error) => tracing::warn!(%error, "cannot make room for images of other registries"),
+        }
+    }
+
+    /// `None` if it is not known what runs, so that nothing may be deleted.
+    async fn in_use(&self) -> Option<InUse> {
+        let in_use = self.0.upkeep.recently_in_use().await;
+        in_use.inspect_err(|error| tracing::warn!(%error, "cannot make room for images of other registries")).ok()
+    }
+
+    /// The fetched images below a quota that were pulled longest ago, oldest first, and their size in bytes. Leaves out those
+    /// that are or may be in use or have an immutable tag or one that somebody set, and those that need `needed`.
+    async fn unneeded(
+        &self,
+        quota: Quota,
+        needed: Digest,
+        in_use: InUse,
+    ) -> Result<(Vec<Unneeded>, u64), StorageError> {
         let fetcher = self.clone();
         blocking(move || {
             let registry = fetcher.0.consensus.registry();
@@ -135,6 +183,7 @@ impl Fetcher {
                 let of_index = indexes.get(&(image.repository.clone(), image.digest)).copied().unwrap_or_default();
                 image.used_ms = image.used_ms.max(of_index);
             }
+            oldest.retain(|image| !in_use.may_miss(image.used_ms));
             oldest.sort();
             let bytes = fetcher.bytes_of(&oldest)?;
             Ok((oldest, bytes))

@@ -7,6 +7,7 @@ mod any_node;
 mod architecture;
 mod archive;
 mod blocks;
+mod busy_api_server;
 mod cache_backups;
 mod changes;
 mod chart;

@@ -34,8 +34,16 @@ fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is
         let client = cluster.client();
         client.apply(&settings(&proxy.url, "registry_names: [reg.example]\n")).await?;
         let gone = run_images(&kubernetes, origin, cluster).await?;
-        let said = succeeds(cluster, &["running"]).await?;
-        ensure!(said.ends_with("\n2 of 7 images would start if every other registry were down.\n"), "{said}");
+        until_ok(SOON, "the lists that the leader has read at its start have expired", async || {
+            for node in cluster.nodes() {
+                let report = cluster.client_of(node).get("/api/v1/running").await?.expect(&[200])?.json();
+                ensure!(report["images"][6].is_object() && report["platforms"][1].is_string(), "{report}");
+            }
+            let said = succeeds(cluster, &["running"]).await?;
+            ensure!(said.ends_with("\n2 of 7 images would start if every other registry were down.\n"), "{said}");
+            Ok(())
+        })
+        .await?;
 
         limits_end_the_fetching(proxy, cluster).await?;
         let said = until_ok(SOON, "the limit is over", async || {
