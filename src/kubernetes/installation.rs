@@ -17,7 +17,7 @@ const SECRET_KEY: &str = "cluster.secret";
 
 /// The keys in the ConfigMap: the id of the cluster, and its certificate authority.
 const CLUSTER_KEY: &str = "id";
-const AUTHORITY_KEY: &str = "ca.crt";
+pub(super) const AUTHORITY_KEY: &str = "ca.crt";
 
 /// An installation by the chart. Cheap to clone.
 #[derive(Clone)]

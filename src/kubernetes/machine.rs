@@ -16,6 +16,8 @@ const ARGUMENTS: [&str; 2] = ["k3s.io/node-args", "rke2.io/node-args"];
 pub(crate) struct KubeletReport {
     /// Such as `v1.34.1+k3s1`; empty if there is none yet.
     pub(crate) version: String,
+    /// Such as `containerd://2.1.4`; empty if there is none yet.
+    pub(crate) container_runtime: String,
     /// The arguments of k3s or RKE2, as JSON.
     pub(crate) arguments: Option<String>,
 }
@@ -31,8 +33,10 @@ pub(crate) async fn kubelet_report(name: &str) -> anyhow::Result<KubeletReport> 
     let node = timeout(ANSWER_LIMIT, nodes.get_with(name, &GetParams::any())).await;
     let node = node.context("the API server does not answer")??;
     let mut annotations = node.metadata.annotations.unwrap_or_default();
+    let info = node.status.and_then(|status| status.node_info).unwrap_or_default();
     Ok(KubeletReport {
-        version: node.status.and_then(|status| status.node_info).map(|info| info.kubelet_version).unwrap_or_default(),
+        version: info.kubelet_version,
+        container_runtime: info.container_runtime_version,
         arguments: ARGUMENTS.into_iter().find_map(|name| annotations.remove(name)),
     })
 }

@@ -5,6 +5,7 @@ mod events;
 mod failover;
 mod installation;
 pub(crate) mod machine;
+pub(crate) mod mirrors;
 mod objects;
 mod outages;
 mod pods;

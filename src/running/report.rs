@@ -68,7 +68,8 @@ impl RunningImages {
         let mut warnings = Vec::new();
         if survey.not_set_up > 0 {
             warnings.push(format!(
-                "node-setup is not ready on {} of the machines, so they may not pull from here",
+                "node-setup is not ready on {} of the machines, so they may not pull from here: `kubectl describe \
+                 pod` says why",
                 survey.not_set_up
             ));
         }

@@ -1,17 +1,20 @@
 //! `flotilla node-setup` only gives a kubelet the credential provider if that kubelet starts with it.
-//! `chaos-tests pod-logins` shows that a real one does.
+//! `chaos-tests pod-logins` shows that a real one does. And it only reports success where the kubelet uses its files.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::cluster::binary;
 use chaos_tests::namespaces;
+use chaos_tests::process::{Process, Signal};
+use chaos_tests::wait::until_ok;
 use tempfile::TempDir;
 
-use crate::fixture::{RUNTIME, flotilla};
+use crate::fixture::{RUNTIME, SOON, flotilla};
 
 const REGISTRY: &str = "--registry=registry.example:5000";
 const INSTALL: [&str; 2] = ["--mirror=https://127.0.0.1:5000", "--credentials-for=registry.example:5000"];
@@ -19,6 +22,9 @@ const INSTALL: [&str; 2] = ["--mirror=https://127.0.0.1:5000", "--credentials-fo
 const CONFIG: &str = "etc/kubernetes/credential-provider/config.yaml";
 const PROGRAM: &str = "etc/kubernetes/credential-provider/bin/flotilla-registry.example-5000";
 const CONFIG_OF_K3S: &str = "var/lib/rancher/credentialprovider/config.yaml";
+
+const HOSTS: &str = "etc/containerd/certs.d/registry.example:5000/hosts.toml";
+const CONTAINERD: &str = "etc/containerd/config.toml";
 
 const GATE: &str = "KubeletServiceAccountTokenForCredentialProviders";
 const NOEXEC_ETC: &str = "1 1 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 8:2 / /etc rw,noexec - ext4 /dev/sda2 rw\n";
@@ -56,6 +62,39 @@ impl Machine {
     fn program(&self, path: &str, output: &str) -> Result<()> {
         self.write(path, &format!("#!/bin/sh\necho {output}\n"))?;
         Ok(fs::set_permissions(self.path(path), Permissions::from_mode(0o755))?)
+    }
+
+    /// Adds a process of root.
+    fn runs(&self, id: u32, line: &str) -> Result<()> {
+        self.write(&format!("proc/{id}/status"), &format!("Uid:\t0\t0\t0\t0\nNSpid:\t{id}\n"))?;
+        self.write(&format!("proc/{id}/comm"), line.split(' ').next().unwrap_or(line))?;
+        self.write(&format!("proc/{id}/cmdline"), &line.replace(' ', "\0"))
+    }
+
+    fn runs_containerd(&self, id: u32, version: &str, flags: &str) -> Result<()> {
+        self.program(&format!("proc/{id}/exe"), &format!("containerd github.com/containerd/containerd {version}"))?;
+        self.runs(id, &format!("containerd {flags}"))
+    }
+
+    /// Starts `--watch`, which prints to the file `log`.
+    fn watch(&self, more: &[&str]) -> Result<Process> {
+        let mut command = Command::new(binary()?);
+        command.args(["node-setup", "--watch", REGISTRY, "--root"]).arg(self.0.path()).args(more);
+        command.env("FLOTILLA_STATUS_FILE", self.path("status")).stdout(fs::File::create(self.path("log"))?);
+        Ok(Process::start(command)?)
+    }
+
+    fn logs(&self, text: &str) -> Result<()> {
+        RUNTIME.block_on(until_ok(SOON, text, async || {
+            let log = fs::read_to_string(self.path("log"))?;
+            ensure!(log.contains(text), "{log}");
+            Ok(())
+        }))
+    }
+
+    fn probe(&self) -> Result<(bool, String)> {
+        let file = format!("--status-file={}", self.path("status").display());
+        RUNTIME.block_on(flotilla(&["node-setup", "--check", &file]))
     }
 
     fn set_up(&self, more: &[&str]) -> Result<(bool, String)> {
@@ -175,5 +214,107 @@ fn a_copy_that_does_not_run_gets_no_entry() -> Result<()> {
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(said.contains(reason) && !machine.path(CONFIG_OF_K3S).exists(), "expected {reason}: {said}");
     }
+    Ok(())
+}
+
+fn reading(directory: &str) -> String {
+    format!("version = 2\n[plugins.'io.containerd.grpc.v1.cri'.registry]\nconfig_path = '{directory}'\n")
+}
+
+#[test]
+fn a_single_run_only_fails_if_a_running_kubelet_does_not_use_the_files() -> Result<()> {
+    let fails = |machine: &Machine, reason: &str| {
+        let (is_done, said) = machine.set_up(&INSTALL)?;
+        ensure!(!is_done && said.contains(reason) && machine.has_entry(), "expected {reason}: {said}");
+        Ok(())
+    };
+    let machine = Machine::with_kubelet("v1.34.1", "")?;
+    // As while an image for machines is built.
+    ensure!(machine.succeeds(&INSTALL)?.contains("config_path is not set"));
+    machine.runs(8, "crio")?;
+    fails(&machine, "is cri-o")?;
+    machine.runs_containerd(8, "v2.2.0", "")?;
+    ensure!(!machine.succeeds(&INSTALL)?.contains("config_path"));
+    machine.runs_containerd(8, "v2.1.4", "--config /missing.toml")?;
+    fails(&machine, "cannot find /missing.toml")?;
+    machine.succeeds(&[INSTALL[0], "--hosts-dir=/named"])?;
+    ensure!(machine.path("named/registry.example:5000/hosts.toml").exists());
+    machine.runs_containerd(8, "1.6.20~ds1", "")?;
+    fails(&machine, "containerd does not read the files")?;
+    // Without a kubelet, the files are for `ctr` or kind.
+    fs::remove_dir_all(machine.path("proc/7"))?;
+    ensure!(machine.succeeds(&INSTALL[..1])?.contains("config_path is not set"));
+    Ok(())
+}
+
+#[test]
+fn the_containerd_of_microk8s_is_found_beside_that_of_docker() -> Result<()> {
+    let machine = Machine(tempfile::tempdir()?);
+    machine.runs_containerd(7, "v1.7.0", "")?;
+    machine.runs_containerd(8, "v1.7.0", "--config /run/docker/containerd.toml")?;
+    machine.write("run/docker/containerd.toml", "disabled_plugins = ['io.containerd.grpc.v1.cri']")?;
+    machine.runs_containerd(9, "v1.7.0", "--config /var/snap/containerd.toml")?;
+    machine.write("var/snap/containerd.toml", &reading("/var/snap/certs.d"))?;
+    machine.succeeds(&INSTALL[..1])?;
+    ensure!(machine.path("var/snap/certs.d/registry.example:5000/hosts.toml").exists());
+    Ok(())
+}
+
+#[test]
+fn the_probe_only_succeeds_once_a_containerd_reads_the_files() -> Result<()> {
+    let machine = Machine::with_kubelet("v1.34.1", "")?;
+    machine.write("status", "ready")?;
+    let _watching = machine.watch(&INSTALL[..1])?;
+    machine.logs("not ready: no containerd")?;
+    machine.runs_containerd(8, "v1.7.0", "")?;
+    let (is_ready, said) = machine.probe()?;
+    ensure!(!is_ready && said.contains("not ready: "), "{said}");
+    machine.logs("not ready: containerd does not read the files")?;
+    machine.write(CONTAINERD, &reading("/etc/containerd/certs.d"))?;
+    machine.logs("not ready: containerd still runs with its former configuration")?;
+    fs::rename(machine.path("proc/8"), machine.path("proc/9"))?;
+    machine.logs("containerd pulls from")?;
+    ensure!(machine.probe()?.0);
+    Ok(())
+}
+
+#[test]
+fn a_machine_that_cannot_be_written_is_not_ready() -> Result<()> {
+    let machine = Machine::with_kubelet("v1.34.1", "")?;
+    machine.runs_containerd(8, "v2.2.0", "")?;
+    // Permissions would not stop root.
+    fs::create_dir_all(machine.path("etc/containerd/certs.d"))?;
+    symlink("missing/directory", machine.path("etc/containerd/certs.d/registry.example:5000"))?;
+    ensure!(!machine.set_up(&INSTALL[..1])?.0);
+    let _watching = machine.watch(&INSTALL[..1])?;
+    machine.logs("not ready: cannot write")
+}
+
+/// At the next boot, the kubelet starts pods before the one that would write the files again.
+#[test]
+fn the_files_stay_when_a_machine_shuts_down_and_no_node_answers() -> Result<()> {
+    let machine = Machine::with_kubelet("v1.34.1", "")?;
+    let mut watching = machine.watch(&[&INSTALL[..], &["--no-fallback"]].concat())?;
+    machine.logs("the credential provider is configured")?;
+    let hosts = fs::read_to_string(machine.path(HOSTS))?;
+    watching.send(Signal::Terminate)?;
+    machine.logs("the files stay")?;
+    ensure!(machine.has_entry() && fs::read_to_string(machine.path(HOSTS))? == hosts);
+    Ok(())
+}
+
+#[test]
+fn a_kubelet_that_is_older_than_its_entry_is_reported() -> Result<()> {
+    let flags =
+        format!("--image-credential-provider-config=/{CONFIG} --image-credential-provider-bin-dir=/etc/kubernetes/bin");
+    let machine = Machine::with_kubelet("v1.34.1", &flags)?;
+    // The kubelet is as old as this process.
+    symlink(format!("/proc/{}/stat", std::process::id()), machine.path("proc/7/stat"))?;
+    symlink("/proc/uptime", machine.path("proc/uptime"))?;
+    let said = machine.succeeds(&INSTALL)?;
+    ensure!(said.contains("The kubelet is older than this file") && said.contains("restart the kubelet"), "{said}");
+    fs::File::open(machine.path(CONFIG))?.set_modified(SystemTime::now() - Duration::from_hours(24))?;
+    let said = machine.succeeds(&INSTALL)?;
+    ensure!(said.contains("The kubelet has started with it") && !said.contains("restart the kubelet"), "{said}");
     Ok(())
 }

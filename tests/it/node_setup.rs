@@ -119,26 +119,38 @@ fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
     Ok(())
 }
 
-/// The kubelet starts before the pod that would install the provider again.
+/// containerd 1 and 2 have different parsers for `hosts.toml`. Debian's `ctr` has the first.
 #[test]
-fn the_credential_provider_stays_when_a_machine_shuts_down() -> Result<()> {
-    let root = tempfile::tempdir()?;
-    let (hosts, config) = ("etc/containerd/certs.d", "etc/kubernetes/credential-provider/config.yaml");
-    let (hosts, config) = (root.path().join(hosts).join(REGISTRY), root.path().join(config));
+fn containerd_1_and_2_pull_from_ipv6_addresses() -> Result<()> {
+    let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
+    if !namespaces::allowed()? {
+        return Ok(());
+    }
+    let folder = tempfile::tempdir()?;
     // Bound, so that nothing else listens there.
     let closed = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())?;
-    let mirror = format!("--mirror=https://{}", closed.local_addr()?.as_socket().context("an address")?);
-    let mut command = Command::new(binary()?);
-    command.args(["node-setup", "--watch", "--registry", REGISTRY, "--credentials-for", REGISTRY, &mirror, "--root"]);
-    command.arg(root.path()).arg("--kubelet-version=1.34").stdout(Stdio::null());
-    let mut watching = process::spawn(command)?;
-    let installed = RUNTIME.block_on(until_ok(SOON, "it is installed", async || Ok(fs::read_to_string(&config)?)))?;
-    ensure!(hosts.exists());
-    process::send(&mut watching, Signal::Terminate)?;
-    ensure!(watching.wait()?.success() && !hosts.exists());
-    ensure!(fs::read_to_string(&config)? == installed);
-    Ok(())
+    let registry = closed.local_addr()?.as_socket().context("an address")?.to_string();
+    RUNTIME.block_on(async {
+        let cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
+        cluster.client().push("app", "v1", &image(&[100])?, Way::Put).await?;
+        // This form of 127.0.0.1 also works on a machine without IPv6.
+        let [dead, alive] = [&format!("http://{registry}"), &cluster.node(0).url]
+            .map(|url| format!("--mirror={}", url.replace("127.0.0.1", "[::ffff:127.0.0.1]")));
+        let root = format!("--root={}", folder.path().display());
+        let (done, said) =
+            flotilla(&["node-setup", &root, "--registry", &registry, "--no-fallback", &dead, &alive]).await?;
+        ensure!(done, "{said}");
+        let hosts = folder.path().join("etc/containerd/certs.d");
+        let mut containerd = Containerd::start(programs, folder.path(), &hosts).await?;
+        let image = format!("{registry}/app:v1");
+        containerd.pull(&image).await?;
+        if Path::new("/usr/bin/ctr").exists() {
+            containerd.ctr = "/usr/bin/ctr".into();
+            containerd.ctr(&["content", "fetch", "--hosts-dir", hosts.to_str().context("a path")?, &image]).await?;
+        }
+        Ok(())
+    })
 }
 
 /// A program that runs `flotilla` where the names of the Services can be resolved, as in a pod.

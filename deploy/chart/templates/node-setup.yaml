@@ -1,6 +1,9 @@
 {{- if include "flotilla.nodeSetup" . -}}
 {{- $name := include "flotilla.name" . -}}
 {{- $scheme := include "flotilla.scheme" . -}}
+{{- $values := .Values.nodeSetup -}}
+{{- /* An image of another release ignores the variables below, but may not have the probe. */ -}}
+{{- $has_probe := hasPrefix .Chart.AppVersion (toString (.Values.image.tag | default .Chart.AppVersion)) -}}
 # Configures containerd on every machine. Machines cannot resolve the names of Services, so they use the addresses of the
 # Services below, one for each node. If a node is down, containerd uses the next one.
 apiVersion: apps/v1
@@ -21,16 +24,16 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: {{ $name }}-node-setup
+        {{- include "flotilla.labelsWith" (list . (printf "%s-node-setup" $name) $values.podLabels) | nindent 8 }}
+      {{- with $values.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
-      {{- if include "flotilla.credentialProvider" . }}
       serviceAccountName: {{ $name }}-node-setup
       # The API server copies the name into this old field, and back. Unless helm owns both, the name outlives the account.
       serviceAccount: {{ $name }}-node-setup
       automountServiceAccountToken: true
-      {{- else }}
-      automountServiceAccountToken: false
-      {{- end }}
       enableServiceLinks: false
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
@@ -40,7 +43,7 @@ spec:
       priorityClassName: {{ . }}
       {{- end }}
       nodeSelector:
-        kubernetes.io/os: linux
+        {{- merge (dict "kubernetes.io/os" "linux") ($values.nodeSelector | default dict) | toYaml | nindent 8 }}
       tolerations:
         - operator: Exists
       containers:
@@ -54,6 +57,9 @@ spec:
             - --root=/host
             {{- range prepend .Values.nodeSetup.registries (printf "%s.%s.svc:5000" $name .Release.Namespace) }}
             - --registry={{ . }}
+            {{- end }}
+            {{- with $values.hostsDirectory }}
+            - {{ printf "--hosts-dir=%s" . | quote }}
             {{- end }}
             {{- if eq (toString .Values.nodeSetup.fallback) "false" }}
             - --no-fallback
@@ -73,17 +79,26 @@ spec:
             {{- if eq $scheme "https" }}
             - --ca=/etc/flotilla/ca/ca.crt
             {{- end }}
-          {{- if include "flotilla.credentialProvider" . }}
           env:
             - name: FLOTILLA_MACHINE
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            - name: FLOTILLA_KUBERNETES_RELEASE
+              value: {{ $name }}
+            - name: FLOTILLA_STATUS_FILE
+              value: /run/flotilla/status
+          {{- if $has_probe }}
+          # Ready means that containerd pulls from the nodes. The command waits for that, and otherwise prints the reason.
+          readinessProbe:
+            exec:
+              command: [/flotilla, node-setup, --check]
+            periodSeconds: 10
+            timeoutSeconds: 15
+            failureThreshold: 1
           {{- end }}
           resources:
-            requests:
-              cpu: 5m
-              memory: 16Mi
+            {{- $values.resources | default (dict "requests" (dict "cpu" "5m" "memory" "16Mi")) | toYaml | nindent 12 }}
           securityContext:
             # Only root may write the files of containerd.
             runAsUser: 0
@@ -93,11 +108,17 @@ spec:
               drop: [ALL]
             seccompProfile:
               type: RuntimeDefault
+            {{- with $values.seLinuxOptions }}
+            seLinuxOptions:
+              {{- toYaml . | nindent 14 }}
+            {{- end }}
           volumeMounts:
             - name: host
               mountPath: /host
               # Otherwise, volumes could not be detached from the machine while this container runs.
               mountPropagation: HostToContainer
+            - name: status
+              mountPath: /run/flotilla
             {{- if eq $scheme "https" }}
             - name: ca
               mountPath: /etc/flotilla/ca
@@ -107,12 +128,57 @@ spec:
         - name: host
           hostPath:
             path: /
+        - name: status
+          emptyDir:
+            medium: Memory
         {{- if eq $scheme "https" }}
-        # The nodes create it. It contains the certificate that clients must trust, and no secret.
+        # The nodes create it. It contains the certificate that clients must trust, and no secret. It is only read
+        # from here while the API server does not answer, so the pod does not wait for it.
         - name: ca
           configMap:
             name: {{ $name }}-cluster
+            optional: true
         {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-node-setup
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+rules:
+  # The addresses of the nodes. When these Services or their namespace are deleted, node-setup removes its files.
+  - apiGroups: [""]
+    resources: [services]
+    resourceNames:
+      {{- range until (int .Values.replicas) }}
+      - {{ $name }}-{{ . }}
+      {{- end }}
+    verbs: [list, watch]
+  - apiGroups: [""]
+    resources: [namespaces]
+    resourceNames: [{{ quote .Release.Namespace }}]
+    verbs: [get]
+  # The certificate authority.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [{{ $name }}-cluster]
+    verbs: [list, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-node-setup
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ $name }}-node-setup
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}-node-setup, namespace: {{ quote .Release.Namespace }}}
 {{- range until (int .Values.replicas) }}
 ---
 apiVersion: v1

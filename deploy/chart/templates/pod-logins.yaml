@@ -4,8 +4,10 @@
 {{- if include "flotilla.credentialProvider" . -}}
 {{- $rule := dict "apiGroups" (list "") "resources" (list "flotilla") "verbs" (list "request-serviceaccounts-token-audience") -}}
 {{- $roles = append $roles (dict "suffix" "tokens" "group" "system:nodes" "rule" $rule) -}}
-{{- /* node-setup reads the version of its machine's kubelet. A role cannot be limited to a pod's own Node. */ -}}
-{{- $rule = dict "apiGroups" (list "") "resources" (list "nodes") "verbs" (list "get") -}}
+{{- end -}}
+{{- if include "flotilla.nodeSetup" . -}}
+{{- /* node-setup reads the versions of its machine's kubelet and containerd. A role cannot be limited to a pod's own Node. */ -}}
+{{- $rule := dict "apiGroups" (list "") "resources" (list "nodes") "verbs" (list "get") -}}
 {{- $account := printf "%s-node-setup" (include "flotilla.name" .) -}}
 {{- $roles = append $roles (dict "suffix" "node-setup" "account" $account "rule" $rule) -}}
 {{- end -}}

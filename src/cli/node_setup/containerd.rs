@@ -4,17 +4,16 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use toml::{Table, Value};
 
-use super::machine::{below, matching};
+use super::effect::{ContainerdVersion, HAS_DEFAULT, MERGES_IMPORTS};
+use super::machine::{locate, matching};
+use super::process;
 
-/// Its configuration files: k3s and RKE2 run a containerd of their own.
-const FILES: [&str; 3] = [
-    "/var/lib/rancher/k3s/agent/etc/containerd/config.toml",
-    "/var/lib/rancher/rke2/agent/etc/containerd/config.toml",
-    USUAL_FILE,
-];
+/// k3s and RKE2 run a containerd of their own, and k3s hides its arguments.
+const OF_RANCHER: [&str; 2] =
+    ["/var/lib/rancher/k3s/agent/etc/containerd/config.toml", "/var/lib/rancher/rke2/agent/etc/containerd/config.toml"];
 const USUAL_FILE: &str = "/etc/containerd/config.toml";
 
 /// The plugins that pull images for Kubernetes: up to version 2 of the configuration, and from version 3 on.
@@ -31,22 +30,46 @@ pub(super) struct Containerd {
     /// They contain a directory for each registry.
     pub(super) directories: Vec<PathBuf>,
     /// What the operator may have to change before containerd reads them.
-    pub(super) advice: Option<String>,
+    pub(super) advice: Option<Advice>,
+    /// Its directory in `/proc`, if it is running.
+    pub(super) process: Option<PathBuf>,
+}
+
+/// A change that the configuration needs.
+#[derive(Debug, PartialEq)]
+pub(super) struct Advice {
+    pub(super) text: String,
+    /// The first release that reads the directories without it.
+    pub(super) needless_from: Option<ContainerdVersion>,
 }
 
 impl Containerd {
-    /// Reads its configuration below the root directory of the machine.
+    /// Reads its configuration below the root directory of the machine, unless the operator has `named` the directory.
     ///
     /// # Errors
     /// A file cannot be read or is not valid.
-    pub(super) fn find(root: &Path) -> anyhow::Result<Self> {
-        let file = FILES.into_iter().find(|file| below(root, Path::new(file)).exists()).unwrap_or(USUAL_FILE);
-        let (mut files, mut read) = (vec![PathBuf::from(file)], 0);
+    pub(super) fn find(root: &Path, named: Option<&Path>) -> anyhow::Result<Self> {
+        let of_rancher = OF_RANCHER.into_iter().find(|file| locate(root, Path::new(file)).exists());
+        let usual = Path::new(of_rancher.unwrap_or(USUAL_FILE));
+        let (process, of_process) = running(root, usual).unzip();
+        if let Some(directory) = named {
+            return Ok(Self { directories: vec![directory.to_owned()], advice: None, process });
+        }
+        let file = of_process.unwrap_or_else(|| usual.to_owned());
+        // Without the usual file, containerd uses its defaults.
+        if file != usual && !locate(root, &file).exists() {
+            bail!(
+                "cannot find {}, the configuration of containerd: name its config_path with --hosts-dir, or with the \
+                 chart's nodeSetup.hostsDirectory",
+                file.display()
+            );
+        }
+        let (mut files, mut read) = (vec![file.clone()], 0);
         let (mut version, mut config_path, mut has_mirrors) = (None, None, false);
         let mut replaced_by = None;
         while let Some(path) = files.get(read).cloned() {
             read += 1;
-            let config = parse(&below(root, &path))?;
+            let config = parse(&locate(root, &path))?;
             let written_for = config.get("version").and_then(Value::as_integer).unwrap_or_default();
             version.get_or_insert(written_for);
             // Later files win.
@@ -70,14 +93,18 @@ impl Containerd {
         // All releases in use understand version 2. Those that understand version 4 have a default, unless there are mirrors.
         let version = version.unwrap_or_default().max(2);
         let advice = match config_path {
-            None => (version < 4 || has_mirrors).then(|| advice(file, version, has_mirrors)),
+            None => (version < 4 || has_mirrors).then(|| Advice {
+                text: advice(&file, version, has_mirrors),
+                needless_from: (!has_mirrors).then_some(HAS_DEFAULT),
+            }),
             Some(_) => replaced_by.filter(|_| version == 2).map(|import| {
-                format!(
+                let text = format!(
                     "config_path is not set in {}, which replaces the whole table [plugins.\"{}\"] in containerd 1.x. For these \
                      releases, repeat config_path there, and restart containerd.",
                     import.display(),
                     plugin(version)
-                )
+                );
+                Advice { text, needless_from: Some(MERGES_IMPORTS) }
             }),
         };
         let config_path = config_path.unwrap_or_else(|| DEFAULT.to_owned());
@@ -87,11 +114,28 @@ impl Containerd {
             // (https://github.com/containerd/containerd/issues/12808).
             directories.push(config_path.into());
         }
-        Ok(Self { directories, advice })
+        Ok(Self { directories, advice, process })
     }
 }
 
-fn advice(file: &str, version: i64, has_mirrors: bool) -> String {
+/// The process of the containerd that serves Kubernetes, and its configuration file. Docker may run another one, which has
+/// the usual file or turns the plugin for Kubernetes off.
+fn running(root: &Path, usual: &Path) -> Option<(PathBuf, PathBuf)> {
+    let with_file = process::named(root, &["containerd"]).map(|process| {
+        let arguments = process::arguments(&process);
+        let file = process::flag(&arguments, "--config").or_else(|| process::flag(&arguments, "-c"));
+        (process, file.unwrap_or_else(|| usual.to_owned()))
+    });
+    let is_for_kubernetes = |(_, file): &(PathBuf, PathBuf)| {
+        let config = parse(&locate(root, file)).unwrap_or_default();
+        let disabled = config.get("disabled_plugins").and_then(Value::as_array).into_iter().flatten();
+        !disabled.filter_map(Value::as_str).any(|plugin| plugin == "cri" || PLUGINS.contains(&plugin))
+    };
+    with_file.filter(is_for_kubernetes).min_by_key(|(_, file)| file == usual)
+}
+
+fn advice(file: &Path, version: i64, has_mirrors: bool) -> String {
+    let file = file.display();
     let mirrors = match has_mirrors {
         // containerd refuses a configuration with both.
         true => " Before that, move the `mirrors` in this table to files in that directory",
@@ -99,7 +143,7 @@ fn advice(file: &str, version: i64, has_mirrors: bool) -> String {
     };
     let default = match has_mirrors {
         true => "It has no default while there are `mirrors`, so",
-        false => "containerd 2.2 and later pulls anyway. For older releases,",
+        false => "Before containerd 2.2, it has no default, so",
     };
     let version_line = if version == 2 { " (if the file is empty, add `version = 2` as its first line)" } else { "" };
     format!(
@@ -142,11 +186,11 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a directory")).expect("created");
             fs::write(path, text).expect("written");
         }
-        Containerd::find(root.path()).expect("valid")
+        Containerd::find(root.path(), None).expect("valid")
     }
 
     fn reads(directory: &str) -> Containerd {
-        Containerd { directories: vec![directory.into()], advice: None }
+        Containerd { directories: vec![directory.into()], advice: None, process: None }
     }
 
     #[test]
@@ -166,12 +210,12 @@ mod tests {
         let file = "etc/containerd/config.toml";
         let mirrors = V3.replace("version = 3", "version = 4") + "mirrors.'docker.io'.endpoint = []\n";
         let advice = found(&[(file, &mirrors)]).advice.expect("advice");
-        assert!(advice.contains("`mirrors`") && !advice.contains("anyway"), "{advice}");
+        assert!(advice.text.contains("`mirrors`") && advice.needless_from.is_none(), "{advice:?}");
         for (version, is_replaced) in [(V2, true), (V3, false)] {
             let config = format!("imports = ['gpu.toml']\n{version}config_path = '/certs'\n");
             let import = version.replace("registry]", "containerd]");
             let advice = found(&[(file, &config), ("etc/containerd/gpu.toml", &import)]).advice;
-            assert_eq!(advice.is_some_and(|advice| advice.contains("gpu.toml")), is_replaced);
+            assert_eq!(advice.is_some_and(|advice| advice.text.contains("gpu.toml")), is_replaced);
         }
     }
 
@@ -190,7 +234,7 @@ mod tests {
         let both = [USUAL_DIRECTORY, DEFAULT].map(PathBuf::from).to_vec();
         assert_eq!(
             found(&[("etc/containerd/config.toml", &config)]),
-            Containerd { directories: both.clone(), advice: None }
+            Containerd { directories: both.clone(), advice: None, process: None }
         );
         assert_eq!(found(&[]).directories, both);
         let newest = V3.replace("version = 3", "version = 4") + "config_path = ''\n";
@@ -202,13 +246,13 @@ mod tests {
         // The key of version 2 means nothing in version 3.
         let old_key = V2.replace("version = 2", "version = 3") + "config_path = '/etc/containerd/certs.d'\n";
         for (config, plugin) in [("", 0), (V2, 0), (V3, 1), (&old_key, 1)] {
-            let advice = found(&[("etc/containerd/config.toml", config)]).advice.expect(config);
+            let advice = found(&[("etc/containerd/config.toml", config)]).advice.expect(config).text;
             assert!(advice.contains(&format!("[plugins.\"{}\".registry]", PLUGINS[plugin])), "{config}: {advice}");
             assert!(!advice.contains("mirrors"));
         }
         let mirrors =
             V2.replace("registry]", "registry.mirrors.'docker.io']") + "endpoint = ['https://mirror.example']\n";
-        let advice = found(&[("etc/containerd/config.toml", &mirrors)]).advice.expect("advice");
+        let advice = found(&[("etc/containerd/config.toml", &mirrors)]).advice.expect("advice").text;
         assert!(advice.contains("`mirrors`"), "{advice}");
     }
 }

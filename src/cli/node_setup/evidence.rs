@@ -5,6 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use tokio::runtime::Handle;
+
 use super::kubelet::{Kubelet, rancher};
 use super::process::KubeletProcess;
 use super::settings::{Gate, KubeletSettings};
@@ -37,6 +39,7 @@ pub(super) enum Acceptance {
 
 /// What is known about the kubelet of a machine.
 pub(super) struct Evidence {
+    runtime: Handle,
     root: PathBuf,
     /// The name of the machine's Node, if the API server is to be asked.
     node_name: Option<String>,
@@ -59,23 +62,20 @@ struct VersionAnswers {
 impl Evidence {
     /// Knows nothing yet. `is_watching` says that the command runs beside the kubelet, and will look again.
     pub(super) fn new(
+        runtime: &Handle,
         root: &Path,
         node_name: Option<String>,
         stated: Option<KubeletVersion>,
         is_watching: bool,
     ) -> Self {
         let expects_process = is_watching && stated.is_none();
-        Self { root: root.to_owned(), node_name, stated, expects_process, process: None, answers: None }
+        let (runtime, root) = (runtime.clone(), root.to_owned());
+        Self { runtime, root, node_name, stated, expects_process, process: None, answers: None }
     }
 
     /// Looks at the machine again. Returns its kubelet, and whether that starts with the entry.
-    pub(super) async fn examine(&mut self) -> (Kubelet, Acceptance) {
-        self.find_process();
-        let answers = match self.answers.take() {
-            Some(answers) if Instant::now() < answers.until => answers,
-            _ => self.ask().await,
-        };
-        self.answers = Some(answers);
+    pub(super) fn examine(&mut self) -> (Kubelet, Acceptance) {
+        self.refresh();
         let settings = self.settings();
         let kubelet = Kubelet::find(&self.root, self.process.as_ref(), &settings);
         let acceptance = judge(&kubelet, self.version(), &settings, self.gap());
@@ -92,6 +92,20 @@ impl Evidence {
         if found.config == usual.config { vec![found] } else { vec![found, usual] }
     }
 
+    /// The container runtime as the machine's Node names it.
+    pub(super) fn container_runtime(&mut self) -> Option<&str> {
+        self.node_name.as_ref()?;
+        self.refresh();
+        Some(&self.report()?.as_ref().ok()?.container_runtime)
+    }
+
+    fn refresh(&mut self) {
+        self.find_process();
+        if self.answers.as_ref().is_none_or(|answers| answers.until <= Instant::now()) {
+            self.answers = Some(self.ask());
+        }
+    }
+
     fn find_process(&mut self) {
         match (KubeletProcess::find(&self.root), &mut self.process) {
             (Some(found), Some(known)) if found.directory == known.directory => *known = found,
@@ -105,12 +119,9 @@ impl Evidence {
         }
     }
 
-    async fn ask(&self) -> VersionAnswers {
+    fn ask(&self) -> VersionAnswers {
         let of_program = KubeletVersion::of_program(&self.root, rancher(&self.root), self.process.as_ref());
-        let report = match &self.node_name {
-            Some(name) => Some(kubelet_report(name).await),
-            None => None,
-        };
+        let report = self.node_name.as_ref().map(|name| self.runtime.block_on(kubelet_report(name)));
         let lifetime = if matches!(report, Some(Err(_))) { ASK_AGAIN_AFTER } else { ASK_EACH };
         VersionAnswers { until: Instant::now() + lifetime, of_program, report }
     }

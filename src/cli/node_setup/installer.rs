@@ -20,7 +20,7 @@ const COPY_AGAIN_AFTER: Duration = Duration::from_secs(600);
 pub(super) struct Installer<'a> {
     root: &'a Path,
     owner: &'a str,
-    evidence: Evidence,
+    pub(super) evidence: Evidence,
     /// When the copy of the program did not run, and why.
     failed_trial: Option<(Instant, String)>,
 }
@@ -35,10 +35,10 @@ impl<'a> Installer<'a> {
     ///
     /// # Errors
     /// The provider is not installed, or could not be updated.
-    pub(super) async fn install(&mut self, registries: &[String]) -> anyhow::Result<String> {
+    pub(super) fn install(&mut self, registries: &[String]) -> anyhow::Result<String> {
         const NOT_INSTALLED: &str =
             "the credential provider is not installed, so pods on this machine need a pull secret";
-        let (kubelet, acceptance) = self.evidence.examine().await;
+        let (kubelet, acceptance) = self.evidence.examine();
         let provider = Provider::of(self.root, &kubelet, self.owner);
         let doubt = match acceptance {
             Acceptance::Accepts => String::new(),
@@ -58,12 +58,17 @@ impl<'a> Installer<'a> {
             }
         };
         self.copy(&provider, registries).context("cannot install the credential provider")?;
-        Ok(format!(
-            "{}: the credential provider is configured in {}. For pods to pull without a secret, {}{doubt}",
-            registries.join(", "),
-            kubelet.config.display(),
-            kubelet.advice
-        ))
+        let advice = &kubelet.advice;
+        let state = match kubelet.started.zip(provider.written()) {
+            Some((started, written)) if written < started => "The kubelet has started with it".to_owned(),
+            Some(_) => format!(
+                "The kubelet is older than this file, and only reads it when it starts. For pods to pull without a secret, \
+                 {advice}"
+            ),
+            None => format!("For pods to pull without a secret, {advice}"),
+        };
+        let (registries, config) = (registries.join(", "), kubelet.config.display());
+        Ok(format!("{registries}: the credential provider is configured in {config}. {state}{doubt}"))
     }
 
     /// Returns what an operator should know.

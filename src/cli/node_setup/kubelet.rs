@@ -1,9 +1,10 @@
 //! Where the kubelet of a machine looks for credential providers.
 
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use super::mounts;
-use super::process::KubeletProcess;
+use super::process::{self, KubeletProcess};
 use super::settings::KubeletSettings;
 
 /// The flags of the kubelet. k3s and RKE2 have options of the same names.
@@ -15,6 +16,9 @@ const RANCHER_DIRECTORY: &str = "/var/lib/rancher/credentialprovider";
 
 /// Other kubelets have no default, so this is our choice.
 const DEFAULT_DIRECTORY: &str = "/etc/kubernetes/credential-provider";
+
+/// The programs that contain the kubelet of k3s.
+const K3S_PROGRAMS: [&str; 2] = ["k3s-server", "k3s-agent"];
 
 /// The kubelet of a machine.
 #[derive(Debug, Default, PartialEq)]
@@ -29,6 +33,8 @@ pub(super) struct Kubelet {
     pub(super) is_noexec: bool,
     /// What the operator has to do before it uses a new provider.
     pub(super) advice: String,
+    /// When it started, if it is running and has read `config` then.
+    pub(super) started: Option<SystemTime>,
 }
 
 impl Kubelet {
@@ -59,8 +65,7 @@ impl Kubelet {
         let config = config.unwrap_or_else(|| directory.join("config.yaml"));
         let programs = programs.unwrap_or_else(|| directory.join("bin"));
         let advice = if has_flags || rancher.is_some() {
-            let service = rancher.unwrap_or("the kubelet");
-            format!("restart {service}, unless you have done so since this provider was installed")
+            format!("restart {}", rancher.unwrap_or("the kubelet"))
         } else {
             format!(
                 "start the kubelet with --{CONFIG_FLAG}={} --{PROGRAMS_FLAG}={}",
@@ -71,7 +76,12 @@ impl Kubelet {
         let always_gets_flag = settings.mentions("kubelet-arg", &format!("{CONFIG_FLAG}="));
         let is_config_optional = config == Path::new(RANCHER_DIRECTORY).join("config.yaml") && !always_gets_flag;
         let is_noexec = mounts::is_noexec(root, process.and_then(|process| process.directory.as_deref()), &programs);
-        Self { config, programs, is_config_optional, is_noexec, advice }
+        let reader = match process {
+            Some(process) => process.directory.clone().filter(|_| process.path(CONFIG_FLAG).as_ref() == Some(&config)),
+            None => process::named(root, &K3S_PROGRAMS).next(),
+        };
+        let started = reader.as_deref().and_then(process::started);
+        Self { config, programs, is_config_optional, is_noexec, advice, started }
     }
 }
 

@@ -2,49 +2,41 @@
 //! kubelet how to log in.
 
 mod containerd;
+mod effect;
 mod evidence;
 mod files;
 mod installer;
 mod kubelet;
 mod machine;
 mod mounts;
+mod nodes;
 mod process;
 mod provider;
 mod settings;
+mod status;
 mod version;
+mod watch;
 
 use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use reqwest::Url;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout};
 
-use super::output::say;
-use crate::values::{pem, registry_host, text, url};
+use super::output::{complain, say};
+use crate::kubernetes::mirrors::MirrorObjects;
+use crate::values::{registry_host, text, url};
 use containerd::Containerd;
+use effect::Effect;
 use evidence::Evidence;
 use files::Setup;
 use installer::Installer;
-use machine::below;
+use machine::locate;
 use version::KubeletVersion;
-
-/// How often `--watch` looks for changes.
-const LOOK_EACH: Duration = Duration::from_secs(10);
-
-/// How long the addresses of a deleted Service may still work.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
-
-/// How long to wait for a connection.
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-
-/// How long to wait for DNS.
-const RESOLVE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Configure containerd and the kubelet on this machine to pull images from the registry.
 ///
@@ -56,11 +48,11 @@ const RESOLVE_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeSetup {
     /// Name of the registry in images, with the port if there is one. May be repeated
-    #[arg(long = "registry", value_name = "HOST[:PORT]", required = true, value_parser = registry)]
+    #[arg(long = "registry", value_name = "HOST[:PORT]", required_unless_present = "check", value_parser = registry)]
     registries: Vec<String>,
 
     /// URL of a node. May be repeated
-    #[arg(long = "mirror", value_name = "URL", required_unless_present = "remove", value_parser = url::server)]
+    #[arg(long = "mirror", value_name = "URL", required_unless_present_any = ["remove", "check"], value_parser = url::server)]
     mirrors: Vec<Url>,
 
     /// The CA certificate of the nodes, as `flotilla ca` prints it; default: the system's authorities
@@ -81,18 +73,35 @@ pub(super) struct NodeSetup {
     #[arg(long, value_name = "VERSION", requires = "credentials_for")]
     kubelet_version: Option<KubeletVersion>,
 
-    /// In a pod: name of this machine's Node, from which the version of the kubelet is read
+    /// In a pod: name of this machine's Node, from which the versions of the kubelet and containerd are read
     #[arg(long, value_name = "NAME", env = "FLOTILLA_MACHINE")]
     machine: Option<String>,
+
+    /// In a pod with --watch: name of the chart's StatefulSet. The Services of the nodes and the CA certificate are then read
+    /// from the API server. If these Services are deleted when the command is stopped, it deletes its files
+    #[arg(long, value_name = "NAME", env = "FLOTILLA_KUBERNETES_RELEASE")]
+    kubernetes_release: Option<String>,
+
+    /// The directory of the machine in which containerd looks for registries; default: `config_path` in its configuration
+    #[arg(long, value_name = "DIR", value_parser = absolute)]
+    hosts_dir: Option<PathBuf>,
 
     /// Where the root directory of the machine is mounted
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
 
-    /// Keep running, and update the files when something changes. If the nodes no longer exist when the command is
-    /// stopped, it deletes the files
+    /// Keep running, and update the files when something changes
     #[arg(long)]
     watch: bool,
+
+    /// With --watch: record in this file whether containerd pulls from the nodes, for --check
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_STATUS_FILE")]
+    status_file: Option<PathBuf>,
+
+    /// Readiness probe: wait up to 9 seconds until the status file says that containerd pulls from the nodes. Otherwise,
+    /// print the reason and exit with 1
+    #[arg(long, requires = "status_file", conflicts_with_all = ["registries", "mirrors", "watch", "remove"])]
+    check: bool,
 
     /// Delete the files. Use the same registries as before, in the same order
     #[arg(long, conflicts_with_all = ["mirrors", "ca", "no_fallback", "credentials_for", "watch"])]
@@ -101,39 +110,64 @@ pub(super) struct NodeSetup {
 
 impl NodeSetup {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        if let Some(file) = self.status_file.as_ref().filter(|_| self.check) {
+            return status::check(file).map(|()| ExitCode::SUCCESS);
+        }
         if let Some(other) = self.credentials_for.iter().find(|name| !self.registries.contains(name)) {
             bail!("--credentials-for {other}: it would get the tokens of pods, but is not named with --registry");
         }
-        let evidence = Evidence::new(&self.root, self.machine.clone(), self.kubelet_version, self.watch);
+        // Files and programs are handled on this thread. The worker only serves the network and signals.
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let done = self.run_with(runtime.handle());
+        // A lookup in DNS may still be running.
+        runtime.shutdown_background();
+        done.map(|()| ExitCode::SUCCESS)
+    }
+
+    fn run_with(&self, runtime: &Handle) -> anyhow::Result<()> {
+        // Before anything that takes time: the first process of a container never gets a signal that it has no handler for.
+        let terminate = self.watch.then(|| runtime.block_on(async { signal(SignalKind::terminate()) })).transpose()?;
+        let evidence = Evidence::new(runtime, &self.root, self.machine.clone(), self.kubelet_version, self.watch);
         let mut installer = Installer::new(&self.root, self.owner(), evidence);
-        if self.remove {
-            self.remove(|registry| self.registries.contains(registry))?;
-            remove_provider(&mut installer)?;
-        } else if self.watch {
-            super::api::run(self.follow(&mut installer))?;
-        } else {
-            let done = super::api::run(self.set_up())?;
-            say(done);
-            if !self.credentials_for.is_empty() {
-                say(super::api::run(installer.install(&self.credentials_for))?);
-            }
+        if let Some(terminate) = terminate {
+            return self.follow(runtime, terminate, &mut installer);
         }
-        Ok(ExitCode::SUCCESS)
+        if self.remove {
+            return self.undo(&mut installer, |registry| self.registries.contains(registry));
+        }
+        let containerd = self.set_up(runtime, &MirrorObjects::default(), &mut Effect::of_single_run(), &mut installer);
+        let containerd = containerd.map(say);
+        if self.credentials_for.is_empty() {
+            return containerd;
+        }
+        // The provider also works with other runtimes.
+        let provider = installer.install(&self.credentials_for).map(say);
+        if let (Err(error), Err(_)) = (&containerd, &provider) {
+            complain(format_args!("{error:#}"));
+        }
+        provider.and(containerd)
     }
 
     /// Writes the files. Returns what an operator should know.
-    async fn set_up(&self) -> anyhow::Result<String> {
-        let mut mirrors = Vec::new();
-        for mirror in &self.mirrors {
-            mirrors.push(reachable(mirror).await?);
-        }
-        let ca = self.ca.as_deref().map(pem::certificates).transpose()?.map(|found| pem::write(&found));
+    ///
+    /// # Errors
+    /// They cannot be written, or have no effect.
+    fn set_up(
+        &self,
+        runtime: &Handle,
+        objects: &MirrorObjects,
+        effect: &mut Effect,
+        installer: &mut Installer<'_>,
+    ) -> anyhow::Result<String> {
+        let mirrors = self.mirrors.iter().map(|mirror| nodes::reachable(runtime, mirror, objects));
+        let mut mirrors = mirrors.collect::<anyhow::Result<Vec<_>>>()?;
+        let ca = self.ca.as_deref().map(|file| nodes::authority(file, objects)).transpose()?;
         // Otherwise, all machines would pull from the first node.
         let machine = fs::read(self.root.join("etc/machine-id")).unwrap_or_default();
         let first = machine.into_iter().map(usize::from).sum::<usize>() % mirrors.len();
         mirrors.rotate_left(first);
 
-        let containerd = Containerd::find(&self.root)?;
+        let containerd = Containerd::find(&self.root, self.hosts_dir.as_deref())?;
         let mut said = String::new();
         for registry in &self.registries {
             let setup = Setup {
@@ -144,11 +178,11 @@ impl NodeSetup {
                 falls_back: !self.no_fallback,
             };
             for directory in &containerd.directories {
-                setup.write(&below(&self.root, directory).join(registry))?;
+                setup.write(&locate(&self.root, directory).join(registry))?;
             }
             writeln!(said, "{registry}: containerd pulls from {}", mirrors.join(", "))?;
         }
-        said.extend(containerd.advice);
+        said.extend(effect.judge(&self.root, &containerd, installer.evidence.container_runtime())?);
         Ok(said.trim_end().to_owned())
     }
 
@@ -156,94 +190,30 @@ impl NodeSetup {
         self.registries.first().map_or("", String::as_str)
     }
 
+    /// Deletes the files of some registries, and the credential provider. One failure does not prevent the other part.
+    fn undo(&self, installer: &mut Installer<'_>, which: impl Fn(&String) -> bool) -> anyhow::Result<()> {
+        let files = self.remove(which);
+        installer.remove()?.lines().for_each(say);
+        files
+    }
+
     /// Deletes the files of some of the registries that this command set up.
     fn remove(&self, which: impl Fn(&String) -> bool) -> anyhow::Result<()> {
-        for directory in Containerd::find(&self.root)?.directories {
-            for registry in files::registries(&below(&self.root, &directory), self.owner()) {
-                if !which(&registry) {
-                    continue;
-                }
-                let directory = directory.join(registry);
-                if files::remove(&below(&self.root, &directory))? {
-                    say(format_args!("deleted {}", directory.display()));
+        for directory in Containerd::find(&self.root, self.hosts_dir.as_deref())?.directories {
+            let here = locate(&self.root, &directory);
+            for registry in files::registries(&here, self.owner()) {
+                if which(&registry) && files::remove(&here.join(&registry))? {
+                    say(format_args!("deleted {}", directory.join(registry).display()));
                 }
             }
         }
         Ok(())
     }
-
-    /// Repeats the setup until SIGTERM.
-    async fn follow(&self, installer: &mut Installer<'_>) -> anyhow::Result<()> {
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut told = String::new();
-        loop {
-            let now = match self.set_up().await {
-                Ok(done) => self.remove(|registry| !self.registries.contains(registry)).map(|()| done),
-                error => error,
-            };
-            let provider = if self.credentials_for.is_empty() {
-                installer.remove()
-            } else {
-                installer.install(&self.credentials_for).await
-            };
-            let now = [now, provider].map(|done| done.unwrap_or_else(|error| format!("{error:#}; retrying")));
-            let now = now.join("\n").trim_end().to_owned();
-            if now != told {
-                say(&now);
-                told = now;
-            }
-            tokio::select! {
-                _ = terminate.recv() => break,
-                () = sleep(LOOK_EACH) => {}
-            }
-        }
-        // An update stops this process, too, and the machine must be able to pull in the meantime.
-        sleep(GONE_WITHIN).await;
-        for mirror in &self.mirrors {
-            if timeout(CONNECT_WITHIN, TcpStream::connect(address(mirror)))
-                .await
-                .is_ok_and(|connected| connected.is_ok())
-            {
-                return Ok(());
-            }
-        }
-        self.remove(|_| true)?;
-        // No node answers while a machine shuts down, either, and its kubelet must find the provider at its next start.
-        match self.mirrors.first() {
-            Some(mirror) if is_deleted(mirror).await => remove_provider(installer),
-            _ => Ok(()),
-        }
-    }
 }
 
-fn remove_provider(installer: &mut Installer<'_>) -> anyhow::Result<()> {
-    installer.remove()?.lines().for_each(say);
-    Ok(())
-}
-
-/// Whether DNS answers that the name of a node does not exist, as after its Service was deleted.
-async fn is_deleted(mirror: &Url) -> bool {
-    // The standard library only passes on the message, which is that of glibc or musl.
-    let is_unknown = |message: String| ["not known", "does not resolve"].iter().any(|end| message.ends_with(end));
-    let found = timeout(RESOLVE_WITHIN, lookup_host(address(mirror))).await;
-    matches!(found, Ok(Err(error)) if is_unknown(error.to_string()))
-}
-
-/// The URL by which containerd reaches a node. Machines cannot resolve the names of Services, but can use their
-/// addresses, which never change.
-async fn reachable(mirror: &Url) -> anyhow::Result<String> {
-    if !mirror.host_str().is_some_and(|host| host.ends_with(".svc")) {
-        return Ok(mirror.origin().ascii_serialization());
-    }
-    let address = address(mirror);
-    let found = lookup_host(&address).await.with_context(|| format!("cannot resolve {address}"))?;
-    let found = found.min().with_context(|| format!("{address} has no address"))?;
-    Ok(format!("{}://{found}", mirror.scheme()))
-}
-
-/// The host and port of a URL.
-fn address(url: &Url) -> String {
-    format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
+/// Parses a path of the machine.
+fn absolute(text: &str) -> Result<PathBuf, &'static str> {
+    text.starts_with('/').then(|| text.into()).ok_or("must be an absolute path, such as /etc/containerd/certs.d")
 }
 
 /// Parses the name of a registry, which becomes the name of a directory.

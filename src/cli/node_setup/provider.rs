@@ -77,6 +77,11 @@ impl Provider {
         Config::read(&self.config).is_ok_and(|(providers, _)| providers.iter().any(|entry| self.is_own(entry)))
     }
 
+    /// When the file with its entry was last changed.
+    pub(super) fn written(&self) -> Option<SystemTime> {
+        fs::metadata(&self.config).and_then(|config| config.modified()).ok()
+    }
+
     /// Copies `program`, and lets the kubelet run it for the images of these registries. Writes nothing that is up to date.
     /// The kubelet never sees a copy that has not passed the `trial`.
     pub(super) fn install(

@@ -1,0 +1,183 @@
+//! What `flotilla node-setup` needs to know about its installation: the Service of each node, and the certificate authority.
+//!
+//! These objects are watched. That is immediate, unlike DNS and volumes. And the API server only authorizes a watch when it
+//! begins, so it still reports that a Service was deleted while `helm uninstall` deletes the ServiceAccount and its roles.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use futures::TryStreamExt as _;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
+use kube::api::{ListParams, WatchEvent, WatchParams};
+use kube::{Api, Client, Config};
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::ANSWER_LIMIT;
+use super::installation::AUTHORITY_KEY;
+
+/// After this time, the API server ends a watch, and the object is read again.
+const WATCH_SECONDS: u32 = 120;
+
+/// The shortest time between two reads of an object. It doubles with each failure.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+
+/// What the API server last said about an object. A failure never replaces an answer.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) enum Seen {
+    #[default]
+    Pending,
+    /// Why it has never answered.
+    Unknown(String),
+    Absent,
+    /// The field of the object that matters; empty if it has none.
+    Present(String),
+}
+
+/// The objects of an installation.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct MirrorObjects {
+    /// The IP address of each Service, by its name.
+    pub(crate) services: BTreeMap<String, Seen>,
+    /// The certificate authority, in PEM format.
+    pub(crate) authority: Seen,
+}
+
+/// Follows the objects of an installation, as the ServiceAccount of this pod.
+pub(crate) struct MirrorWatch {
+    client: Client,
+    objects: watch::Receiver<MirrorObjects>,
+}
+
+impl MirrorWatch {
+    /// Starts to watch, and waits for the first answers or failures. `hosts` are those of the nodes; of these, the Services
+    /// in this pod's namespace are watched.
+    ///
+    /// # Errors
+    /// This is not a pod with a token.
+    pub(crate) async fn start(release: &str, hosts: impl Iterator<Item = &str>) -> anyhow::Result<Self> {
+        let mut config = Config::incluster().context("this is not a pod with the token of a ServiceAccount")?;
+        config.connect_timeout = Some(ANSWER_LIMIT);
+        config.read_timeout = Some(Duration::from_secs(WATCH_SECONDS.into()) + ANSWER_LIMIT);
+        let client = Client::try_from(config)?;
+        let suffix = format!(".{}.svc", client.default_namespace());
+        let names: Vec<String> = hosts.filter_map(|host| host.strip_suffix(&suffix)).map(str::to_owned).collect();
+        let services = names.iter().map(|name| (name.clone(), Seen::Pending)).collect();
+        let (sender, mut objects) = watch::channel(MirrorObjects { services, authority: Seen::Pending });
+        for name in names {
+            tokio::spawn(follow(
+                Api::<Service>::default_namespaced(client.clone()),
+                name,
+                |service| service.spec?.cluster_ip,
+                |objects, name| objects.services.entry(name.to_owned()).or_default(),
+                sender.clone(),
+            ));
+        }
+        tokio::spawn(follow(
+            Api::<ConfigMap>::default_namespaced(client.clone()),
+            format!("{release}-cluster"),
+            |map| map.data?.remove(AUTHORITY_KEY),
+            |objects, _| &mut objects.authority,
+            sender,
+        ));
+        let is_answered = |objects: &MirrorObjects| {
+            objects.services.values().chain([&objects.authority]).all(|seen| *seen != Seen::Pending)
+        };
+        objects.wait_for(is_answered).await?;
+        Ok(Self { client, objects })
+    }
+
+    /// What is known now.
+    pub(crate) fn objects(&mut self) -> MirrorObjects {
+        self.objects.borrow_and_update().clone()
+    }
+
+    /// Waits for a change since the last call of [`Self::objects`].
+    pub(crate) async fn changed(&mut self) {
+        if self.objects.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    /// Whether the API server says, within this time, that all Services are deleted or about to be. Silence and refusals
+    /// say nothing: an API server that is starting refuses, too.
+    pub(crate) async fn is_uninstalled(&mut self, within: Duration) -> bool {
+        let are_deleted = |objects: &MirrorObjects| {
+            !objects.services.is_empty() && objects.services.values().all(|seen| *seen == Seen::Absent)
+        };
+        // The Services of a namespace are only deleted after its pods have ended.
+        let namespaces = Api::<Namespace>::all(self.client.clone());
+        let is_ending = |namespace: Namespace| namespace.metadata.deletion_timestamp.is_some();
+        let evidence = async {
+            tokio::select! {
+                true = async { self.objects.wait_for(are_deleted).await.is_ok() } => true,
+                true = async { namespaces.get(self.client.default_namespace()).await.is_ok_and(is_ending) } => true,
+                else => false,
+            }
+        };
+        timeout(within, evidence).await.unwrap_or(false)
+    }
+}
+
+/// Keeps the `field` of one object up to date in its `place`.
+async fn follow<K: Clone + Debug + DeserializeOwned>(
+    api: Api<K>,
+    name: String,
+    field: fn(K) -> Option<String>,
+    place: for<'a> fn(&'a mut MirrorObjects, &str) -> &'a mut Seen,
+    sender: watch::Sender<MirrorObjects>,
+) {
+    let report = |now: Seen| {
+        sender.send_if_modified(|objects| {
+            let known = place(objects, &name);
+            let is_news = *known != now && (*known == Seen::Pending || !matches!(now, Seen::Unknown(_)));
+            if is_news {
+                *known = now;
+            }
+            is_news
+        });
+    };
+    let found = |object: Option<K>| {
+        report(object.map_or(Seen::Absent, |object| Seen::Present(field(object).unwrap_or_default())));
+    };
+    let mut pause = PAUSE_MIN;
+    while !sender.is_closed() {
+        let began = Instant::now();
+        match read_and_watch(&api, &name, &found).await {
+            Ok(()) => pause = PAUSE_MIN,
+            Err(error) => report(Seen::Unknown(format!("{error:#}"))),
+        }
+        sleep_until(began + pause).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+/// Reports an object, and its changes until the watch ends.
+async fn read_and_watch<K: Clone + Debug + DeserializeOwned>(
+    api: &Api<K>,
+    name: &str,
+    found: &impl Fn(Option<K>),
+) -> anyhow::Result<()> {
+    // With this selector, a role may be limited to the name.
+    let selector = format!("metadata.name={name}");
+    let list = timeout(ANSWER_LIMIT, api.list(&ListParams::default().fields(&selector))).await;
+    let mut list = list.context("the API server does not answer")??;
+    found(list.items.pop());
+    let version = list.metadata.resource_version.unwrap_or_default();
+    let parameters = WatchParams::default().fields(&selector).timeout(WATCH_SECONDS);
+    let mut events = pin!(api.watch(&parameters, &version).await?);
+    while let Some(event) = events.try_next().await? {
+        match event {
+            WatchEvent::Added(object) | WatchEvent::Modified(object) => found(Some(object)),
+            WatchEvent::Deleted(_) => found(None),
+            WatchEvent::Bookmark(_) => {}
+            WatchEvent::Error(status) => bail!("{}", status.message),
+        }
+    }
+    Ok(())
+}
