@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use super::report::{FailingPeriod, MAX_EXAMPLES, Requests, millis};
 
-/// Failures that are further apart belong to different periods. About a hundred requests fit in between, so a dead node
-/// that still gets its share of them never causes such a break.
-const PERIOD_BREAK: Duration = Duration::from_secs(2);
+/// Failures that are further apart belong to different periods. A proxy that retries hides an outage for some
+/// seconds at a time, which must not split it.
+const PERIOD_BREAK: Duration = Duration::from_secs(5);
 
 /// The requests of the load.
 #[derive(Debug)]
@@ -99,8 +99,8 @@ mod tests {
     #[test]
     fn the_longest_period_of_failures_counts() {
         let seen =
-            tally(&[(20, 0, false), (21, 0, false), (40, 0, false), (42, 0, false), (44, 0, false), (47, 0, false)]);
-        assert_eq!((seen.failed, seen.failing_for_ms), (6, 4_000.0));
+            tally(&[(20, 0, false), (21, 0, false), (40, 0, false), (45, 0, false), (46, 0, false), (52, 0, false)]);
+        assert_eq!((seen.failed, seen.failing_for_ms), (6, 6_000.0));
         assert_eq!(seen.periods.iter().map(|period| period.failed).collect::<Vec<_>>(), [2, 3, 1]);
     }
 
