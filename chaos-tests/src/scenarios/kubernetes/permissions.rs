@@ -9,6 +9,7 @@ use super::installation::Installation;
 use crate::checkers::none_of;
 
 const ACCOUNT: &str = "system:serviceaccount:flotilla:flotilla";
+const WEBHOOKS: &str = "validatingwebhookconfigurations";
 
 /// How many lines the audit log has.
 pub(super) fn position(on: &Installation) -> anyhow::Result<usize> {
@@ -24,7 +25,9 @@ pub(super) async fn check(on: &Installation, except: Range<usize>) -> anyhow::Re
     // The last line may be incomplete.
     let lines = log.split_inclusive('\n').enumerate();
     let lines = lines.filter(|(number, line)| !except.contains(number) && line.ends_with('\n'));
-    let log: String = lines.map(|(_, line)| line).collect();
+    // Without the webhooks, the chart does not let the nodes look for them, and they take the denial as the answer.
+    let has_webhooks = cluster_role.to_string().contains(WEBHOOKS);
+    let log: String = lines.map(|(_, line)| line).filter(|line| has_webhooks || !line.contains(WEBHOOKS)).collect();
     println!("permissions that the pods did not use: {:?}", unused(&log, ACCOUNT, &[role, cluster_role])?);
     Ok(())
 }
