@@ -133,6 +133,20 @@ async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> an
     on.rolled_out().await?;
     is_healthy(&login.client, 3).await?;
 
+    let machine = on.machine_of("flotilla-2").await?;
+    machine.power_off().await?;
+    patiently(SOON, "the pod of a dead machine is taken out", async || {
+        let events = on.kubectl(&["get", "events", "--field-selector=reason=PodTakenOut"]).await?;
+        ensure!(events.contains("flotilla-2"), "{events}");
+        Ok(())
+    })
+    .await?;
+    let events = reader.section("operate.md#If a machine dies").await?;
+    ensure!(events.contains("flotilla-2"), "{events}");
+    machine.power_on().await?;
+    is_healthy(&login.client, 3).await?;
+    on.rolled_out().await?;
+
     let lost_disk = "operate.md#Replace a lost disk";
     reader.only(lost_disk, &["kubectl delete pvc", "kubectl delete pod", "kubectl exec"]).await?;
     on.rolled_out().await?;

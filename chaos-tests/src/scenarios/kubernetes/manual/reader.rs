@@ -57,7 +57,8 @@ impl<'a> Reader<'a> {
             println!("not run: {prefix}… ({reason})");
         }
         let folder = on.cluster.path("reader");
-        for (name, content) in iter::once(("registries.conf".to_owned(), REGISTRIES.to_owned())).chain(files) {
+        let registries = (".config/containers/registries.conf".to_owned(), REGISTRIES.to_owned());
+        for (name, content) in iter::once(registries).chain(files) {
             fs::create_dir_all(folder.join(&name).parent().context("a folder")?)?;
             fs::write(folder.join(name), content)?;
         }
@@ -119,7 +120,6 @@ impl<'a> Reader<'a> {
         command.args(["-euo", "pipefail", "-c", text]).current_dir(&self.folder).stdin(Stdio::null()).env_clear();
         command.env("PATH", format!("{}/bin:{}:/usr/bin:/bin", self.folder.display(), tools.display()));
         command.env("HOME", &self.folder).env("KUBECONFIG", self.on.cluster.kubernetes.kubeconfig());
-        command.env("CONTAINERS_REGISTRIES_CONF", self.folder.join("registries.conf"));
         Ok(command)
     }
 
