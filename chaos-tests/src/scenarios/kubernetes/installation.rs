@@ -212,12 +212,13 @@ impl Installation {
         .await
     }
 
-    /// No container has crashed, or failed its liveness probe.
+    /// No container has crashed. One of a new installation may exit once, to get the cluster secret mounted.
     pub(super) async fn none_restarted(&self) -> anyhow::Result<()> {
         for pod in [self.pods("flotilla").await?, self.pods("flotilla-node-setup").await?].concat() {
             let status = &pod["status"]["containerStatuses"][0];
-            let is_first = status["restartCount"].as_u64().unwrap_or_default() == 0;
-            ensure!(is_first, "{} was restarted: {}", pod["metadata"]["name"], status["lastState"]);
+            let allowed = u64::from(status["lastState"]["terminated"]["exitCode"] == 0);
+            let is_fine = status["restartCount"].as_u64().unwrap_or_default() <= allowed;
+            ensure!(is_fine, "{} was restarted: {}", pod["metadata"]["name"], status["lastState"]);
         }
         Ok(())
     }
