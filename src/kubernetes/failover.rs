@@ -119,9 +119,10 @@ impl Failover {
     }
 
     async fn read(&self, names: impl IntoIterator<Item = &String>, limit: Duration) -> anyhow::Result<Pods> {
-        let read = async |name: &String| anyhow::Ok((name.clone(), self.installation.read_pod(name).await?));
-        let reads: Vec<_> = names.into_iter().map(|name| read(name)).collect();
-        Ok(within(limit, try_join_all(reads)).await?.into_iter().collect())
+        let names: Vec<String> = names.into_iter().cloned().collect();
+        let reads: Vec<_> = names.iter().map(|name| self.installation.read_pod(name)).collect();
+        let pods = within(limit, try_join_all(reads)).await?;
+        Ok(names.into_iter().zip(pods).collect())
     }
 
     /// Reads the pods that are `due`, and tries their IP addresses.

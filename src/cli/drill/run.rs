@@ -53,13 +53,13 @@ pub(super) struct Order {
 /// # Errors
 /// The drill could not be completed.
 pub(super) async fn run(named: &Node, order: &Order) -> anyhow::Result<Report> {
+    let observer = Observer::new(named, order.mode).await?;
+    let rehearsal = Arc::new(Rehearsal::begin(observer.registry.clone()));
+    check_permission(named, &rehearsal).await?;
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut told_to_stop = async || {
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
     };
-    let observer = Observer::new(named, order.mode).await?;
-    let rehearsal = Arc::new(Rehearsal::begin(observer.registry.clone()));
-    check_permission(named, &rehearsal).await?;
     let done = tokio::select! {
         () = told_to_stop() => Err(anyhow::anyhow!("interrupted")),
         done = rehearse(order, &observer, &rehearsal) => done,
