@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use tokio::time::Instant;
 
-use super::failover::{FailoverClient, Pull, Trouble};
+use super::failover::{FailoverClient, Mode, Pull, Trouble};
 use super::ledger::Pushed;
 use super::load::Rehearsal;
 use super::report::{MAX_EXAMPLES, ReadBack};
@@ -66,9 +66,19 @@ pub(super) async fn delete_all(rehearsal: &Rehearsal) -> u64 {
     let deadline = Instant::now() + DELETE_WITHIN;
     let deleted = stream::iter(repositories.iter().enumerate())
         .map(|(number, repository)| async move {
-            let delete = rehearsal.registry.delete(number, repository);
+            let delete = delete(&rehearsal.registry, number, repository);
             matches!(tokio::time::timeout_at(deadline, delete).await, Ok(Ok(())))
         })
         .buffer_unordered(AT_ONCE);
     deleted.filter(|is_deleted| std::future::ready(!is_deleted)).count().await as u64
+}
+
+/// Through the URL, there is no next node to try, so this tries again until the caller gives up.
+async fn delete(registry: &FailoverClient, first: usize, repository: &str) -> Result<(), Trouble> {
+    loop {
+        match registry.delete(first, repository).await {
+            Err(_) if registry.mode == Mode::ThroughUrl => tokio::time::sleep(PAUSE).await,
+            other => return other,
+        }
+    }
 }
