@@ -8,13 +8,13 @@ use anyhow::Context as _;
 /// What a page says to run or to write.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Fenced {
-    pub(super) commands: Vec<Command>,
+    pub(super) commands: Vec<ShellCommand>,
     /// Blocks of YAML that begin with a comment: the name in that comment, and the content.
     pub(super) files: Vec<(String, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Command {
+pub(super) struct ShellCommand {
     /// The page and the heading above it, as in `helm.md#Install`.
     pub(super) section: String,
     /// With all its lines.
@@ -50,7 +50,8 @@ impl Fenced {
                 "console" => commands(&block, "$ "),
                 _ => commands(&block, ""),
             };
-            self.commands.extend(texts.into_iter().map(|text| Command { section: format!("{page}#{heading}"), text }));
+            self.commands
+                .extend(texts.into_iter().map(|text| ShellCommand { section: format!("{page}#{heading}"), text }));
         }
     }
 }

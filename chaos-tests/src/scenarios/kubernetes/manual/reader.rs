@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::commands::{Command, Fenced};
+use super::commands::{Fenced, ShellCommand};
 use crate::checkers::none_of;
 use crate::cluster::binary;
 use crate::process::Process;
@@ -39,7 +39,7 @@ pub(super) struct Reader<'a> {
     /// The working directory, which looks like a clone after `make image`.
     pub(super) folder: PathBuf,
     /// The commands that have not run yet.
-    left: Vec<Command>,
+    left: Vec<ShellCommand>,
     /// Words in capitals, and what they stand for.
     pub(super) placeholders: Vec<(&'static str, String)>,
     /// `kubectl port-forward`.
@@ -82,10 +82,10 @@ impl<'a> Reader<'a> {
 
     async fn follow(&mut self, section: &str, is_wanted: impl Fn(&str) -> bool) -> anyhow::Result<String> {
         let wanted = self.left.extract_if(.., |command| command.section == section && is_wanted(&command.text));
-        let wanted: Vec<Command> = wanted.collect();
+        let wanted: Vec<ShellCommand> = wanted.collect();
         ensure!(!wanted.is_empty(), "{section} has no such commands");
         let mut output = String::new();
-        for Command { text, .. } in wanted {
+        for ShellCommand { text, .. } in wanted {
             println!("{section}: {}", text.lines().next().unwrap_or_default());
             let text = self.placeholders.iter().fold(text, |text, (word, value)| text.replace(word, value));
             output += &self.shell(&text).await?;
