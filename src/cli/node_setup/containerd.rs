@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use toml::{Table, Value};
 
-use super::effect::{ContainerdVersion, HAS_DEFAULT, MERGES_IMPORTS};
 use super::machine::{locate, matching};
 use super::process;
 
@@ -23,6 +22,22 @@ const USUAL_DIRECTORY: &str = "/etc/containerd/certs.d";
 
 /// The `config_path` of containerd 2.2 and later.
 const DEFAULT: &str = "/etc/containerd/certs.d:/etc/docker/certs.d";
+
+/// The first containerd that has a default for `config_path`, and the first that merges the tables of imported files.
+const HAS_DEFAULT: ContainerdVersion = ContainerdVersion(2, 2);
+const MERGES_IMPORTS: ContainerdVersion = ContainerdVersion(2, 0);
+
+/// A major and a minor version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ContainerdVersion(u32, u32);
+
+impl ContainerdVersion {
+    /// Reads a version such as `v2.1.4-k3s1`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.trim_start_matches('v').split('.').map(str::parse);
+        Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?))
+    }
+}
 
 /// The containerd of a machine.
 #[derive(Debug, PartialEq)]
@@ -254,5 +269,13 @@ mod tests {
             V2.replace("registry]", "registry.mirrors.'docker.io']") + "endpoint = ['https://mirror.example']\n";
         let advice = found(&[("etc/containerd/config.toml", &mirrors)]).advice.expect("advice").text;
         assert!(advice.contains("`mirrors`"), "{advice}");
+    }
+
+    #[test]
+    fn versions_are_read_as_distributions_write_them() {
+        for (text, major, minor) in [("1.6.20~ds1", 1, 6), ("v2.2.0", 2, 2), ("2.1.4-k3s1.33", 2, 1)] {
+            assert_eq!(ContainerdVersion::parse(text), Some(ContainerdVersion(major, minor)));
+        }
+        assert_eq!(ContainerdVersion::parse("github.com/containerd/containerd/v2"), None);
     }
 }

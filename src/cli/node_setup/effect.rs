@@ -4,25 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 
-use super::containerd::Containerd;
+use super::containerd::{Containerd, ContainerdVersion};
 use super::kubelet::rancher;
 use super::machine::output_of;
 use super::process::{self, KubeletProcess};
-
-/// The first containerd that has a default for `config_path`, and the first that merges the tables of imported files.
-pub(super) const HAS_DEFAULT: ContainerdVersion = ContainerdVersion(2, 2);
-pub(super) const MERGES_IMPORTS: ContainerdVersion = ContainerdVersion(2, 0);
-
-/// A major and a minor version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ContainerdVersion(u32, u32);
-
-impl ContainerdVersion {
-    fn parse(text: &str) -> Option<Self> {
-        let mut numbers = text.trim_start_matches('v').split('.').map(str::parse);
-        Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?))
-    }
-}
 
 /// Judges the machine after each pass.
 pub(super) struct Effect {
@@ -89,18 +74,5 @@ impl Effect {
             None if self.needs_proof => bail!("cannot find out the version of containerd: {}", advice.text),
             _ => Ok(Some(advice.text.clone())),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn versions_are_read_as_distributions_write_them() {
-        for (text, major, minor) in [("1.6.20~ds1", 1, 6), ("v2.2.0", 2, 2), ("2.1.4-k3s1.33", 2, 1)] {
-            assert_eq!(ContainerdVersion::parse(text), Some(ContainerdVersion(major, minor)));
-        }
-        assert_eq!(ContainerdVersion::parse("github.com/containerd/containerd/v2"), None);
     }
 }
