@@ -96,9 +96,9 @@ fn c46_certificates_that_change_on_disk_serve_new_connections() -> Result<()> {
             let renewed = async || known()?.call_at(node, Hook::Validate, &review).await;
             wait::until_ok(Duration::from_secs(60), "the new certificate is shown", renewed).await?;
         }
-        // Who had a connection keeps it.
+        // This client only trusts the former certificate, and must have no connection left: one to a dead machine would hang.
         for node in 0..3 {
-            ensure!(before.call_at(node, Hook::Validate, &review).await?.allowed);
+            ensure!(before.call_at(node, Hook::Validate, &review).await.is_err(), "a connection was kept");
         }
         let former = known()?;
         caller.renew()?;
