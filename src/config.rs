@@ -38,7 +38,7 @@ pub(crate) struct Config {
     #[arg(long, value_name = "NAME", value_parser = values::node_name)]
     pub(crate) name: String,
 
-    /// Address and port to listen on for clients. [::]:5000 accepts both IPv6 and IPv4; default: 0.0.0.0:5000, or
+    /// Address and port to listen on for clients. `[::]:5000` accepts both IPv6 and IPv4; default: 0.0.0.0:5000, or
     /// 127.0.0.1:5000 without peers
     #[arg(long, value_name = "IP:PORT", value_parser = values::ip_and_port)]
     pub(crate) listen: SocketAddr,
