@@ -12,10 +12,10 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use tokio::time::Instant;
 
-use super::{Consensus, recognition};
-use crate::machine::this_process;
+use super::Consensus;
+use super::recognition::introduce;
 use crate::member::{Member, NodeId};
-use crate::network::{Call, Identity, Introduction, Pong, RaftClient};
+use crate::network::{Call, Identity, Introduction, Pong, port_of_name};
 
 /// The pause between two introductions, and between two checks of the hints.
 pub(super) const INTRODUCED_EACH: Duration = Duration::from_secs(1);
@@ -28,35 +28,6 @@ const INTRODUCTION_LIMIT: Duration = Duration::from_secs(4);
 
 /// How long a hint or an introduction counts without being repeated.
 const VALID_FOR: Duration = Duration::from_secs(5);
-
-/// Introduces this node to the nodes at these addresses.
-///
-/// # Errors
-/// Why this node must stop: one of them reaches another process with its id at its address.
-pub(super) async fn introduce(
-    client: &RaftClient,
-    id: NodeId,
-    address: &str,
-    others: impl IntoIterator<Item = &String>,
-    limit: Duration,
-) -> Result<(), String> {
-    if port_of_name(address).is_none() {
-        return Ok(());
-    }
-    let introduction = Introduction { id, address: address.to_owned(), process: this_process() };
-    let calls = others.into_iter().map(|other| client.call(other, None, Call::Introduce, &introduction, limit));
-    // Releases before 0.14 refuse this call.
-    let mut answers = join_all(calls).await.into_iter().filter_map(|answer: Result<Option<Pong>, _>| answer.ok()?);
-    answers.find_map(|pong| recognition::twin(id, address, &pong)).map_or(Ok(()), Err)
-}
-
-/// The port of `host:port`, unless the host is an IP address, which needs no hint.
-fn port_of_name(address: &str) -> Option<u16> {
-    if address.parse::<SocketAddr>().is_ok() {
-        return None;
-    }
-    address.rsplit_once(':')?.1.parse().ok()
-}
 
 /// Whether the node `id` may get a hint on its own word. A voter may not if it is a quorum together with the absent
 /// voters: a copy of it could then give a quorum to this side of a partition, while the original serves the other side.
@@ -180,12 +151,6 @@ impl Consensus {
 mod tests {
     use super::*;
     use crate::member::{NodeRecord, Seat};
-
-    #[test]
-    fn only_names_get_hints() {
-        let ports = ["flotilla-0.flotilla-peers:7000", "10.0.0.1:7000", "[fd00::1]:7000", "n1"].map(port_of_name);
-        assert_eq!(ports, [Some(7000), None, None, None]);
-    }
 
     #[test]
     fn a_voter_cannot_complete_a_quorum_on_its_own_word() {

@@ -10,11 +10,10 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use uuid::Uuid;
 
-use super::introductions::introduce;
 use crate::consensus::{Consensus, Options};
 use crate::machine::this_process;
 use crate::member::{NodeId, NodeRecord};
-use crate::network::{Call, Identity, Pong, RaftClient};
+use crate::network::{Call, Identity, Introduction, Pong, RaftClient, port_of_name};
 
 /// How long another node may take to answer. If all nodes start together, none answers, and each waits this long.
 const LIMIT: Duration = Duration::from_millis(500);
@@ -65,6 +64,27 @@ pub(crate) fn twin(own_id: NodeId, address: &str, pong: &Pong) -> Option<String>
              `data_dir` to a new directory"
         )
     })
+}
+
+/// Introduces this node to the nodes at these addresses.
+///
+/// # Errors
+/// Why this node must stop: one of them reaches another process with its id at its address.
+pub(super) async fn introduce(
+    client: &RaftClient,
+    id: NodeId,
+    address: &str,
+    others: impl IntoIterator<Item = &String>,
+    limit: Duration,
+) -> Result<(), String> {
+    if port_of_name(address).is_none() {
+        return Ok(());
+    }
+    let introduction = Introduction { id, address: address.to_owned(), process: this_process() };
+    let calls = others.into_iter().map(|other| client.call(other, None, Call::Introduce, &introduction, limit));
+    // Releases before 0.14 refuse this call.
+    let mut answers = join_all(calls).await.into_iter().filter_map(|answer: Result<Option<Pong>, _>| answer.ok()?);
+    answers.find_map(|pong| twin(id, address, &pong)).map_or(Ok(()), Err)
 }
 
 /// Checks whether a node with data may take part. `own` is its record in the cluster's membership. `cluster` is `None`

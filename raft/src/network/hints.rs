@@ -54,3 +54,22 @@ impl Hints {
         self.0.lock().retain(|_, hint| hint.answered.elapsed() < silence);
     }
 }
+
+/// The port of `host:port`, unless the host is an IP address, which needs no hint.
+pub(crate) fn port_of_name(address: &str) -> Option<u16> {
+    if address.parse::<SocketAddr>().is_ok() {
+        return None;
+    }
+    address.rsplit_once(':')?.1.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_get_hints() {
+        let ports = ["flotilla-0.flotilla-peers:7000", "10.0.0.1:7000", "[fd00::1]:7000", "n1"].map(port_of_name);
+        assert_eq!(ports, [Some(7000), None, None, None]);
+    }
+}

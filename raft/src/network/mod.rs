@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 pub use client::{CallError, Carrier, Dialer, RaftClient, peer_url};
 pub(crate) use confirmed::Confirmed;
-pub(crate) use hints::Hints;
+pub(crate) use hints::{Hints, port_of_name};
 pub(crate) use snapshot_copy::{COPY_SILENCE_MAX, CopyReply};
 pub(crate) use transport::Network;
 
