@@ -60,6 +60,8 @@ def check(document, expected):
     if kind in expected:
         webhooks = rules(document["webhooks"])
         if kind == "ValidatingWebhookConfiguration":
+            if webhooks[0]["failurePolicy"] == "Ignore":
+                assert webhooks.pop() == webhooks[0] | {"name": "second.judge.flotilla.dev"}, "the check is not repeated"
             assert webhooks[0].pop("failurePolicy") in ("Fail", "Ignore")
             expected[kind][0].pop("failurePolicy", None)
         assert webhooks == expected[kind], "differs from deploy/admission/webhooks.yaml"

@@ -125,6 +125,9 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
         };
         blocking(read).await??
     };
+    if let (Some(installation), Some(certificate), None) = (&installation, &certificates.clients, config.tls.files()) {
+        add_service_addresses(installation, certificate.clone()).await?;
+    }
     let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref(), config.kubernetes_release.as_deref()).await
     {
         // No login depends on it.
@@ -251,6 +254,17 @@ fn certificate(
 ) -> anyhow::Result<Arc<PortCertificate>> {
     let issued = || CertificateSource::Authority(secret.clone(), config.tls.names.clone());
     PortCertificate::load(files.map_or_else(issued, CertificateSource::Files)).map(Arc::new)
+}
+
+/// Machines connect to the address of the Service, and must accept the certificate from the first request on.
+async fn add_service_addresses(installation: &Installation, certificate: Arc<PortCertificate>) -> anyhow::Result<()> {
+    match installation.service_addresses().await {
+        Ok(addresses) => blocking(move || certificate.add_services(addresses)).await?,
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the Service; the certificate gets its address from DNS");
+            Ok(())
+        }
+    }
 }
 
 /// The certificate of the client port; `None` without HTTPS. Blocks.

@@ -167,11 +167,13 @@ fn serve_webhooks(
     certificate: &Arc<PortCertificate>,
 ) -> anyhow::Result<ServerHandle> {
     let validate = |node: Data<Node>, request, body| webhooks::validate(node.admission.clone(), request, body);
+    let confirm = |node: Data<Node>, request, body| webhooks::confirm(node.admission.clone(), request, body);
     let mutate = |node: Data<Node>, request, body| webhooks::mutate(node.admission.clone(), request, body);
     let app = move || {
         App::new()
             .app_data(node.clone())
             .route("/admission/validate", web::post().to(validate))
+            .route("/admission/confirm", web::post().to(confirm))
             .route("/admission/mutate", web::post().to(mutate))
             .route("/readyz", web::get().to(|node: Data<Node>| webhooks::readyz(node.admission.clone())))
     };

@@ -126,6 +126,11 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
+  # Machines connect to the address of the Service, so the nodes' certificates must name it.
+  - apiGroups: [""]
+    resources: [services]
+    resourceNames: [flotilla]
+    verbs: [get]
   # Nodes find each other before DNS has their addresses, and take the pod of a dead node out of the Services.
   - apiGroups: [""]
     resources: [pods]

@@ -54,6 +54,19 @@ pub(crate) async fn mutate(admission: Arc<Admission>, request: HttpRequest, payl
     call(Webhook::Mutate, &admission, &request, payload).await
 }
 
+/// The validating webhook, asked a second time in case the first call is lost (ADR 0017). It only allows or denies: the
+/// first call is the one that is counted, logged and annotated.
+pub(crate) async fn confirm(admission: Arc<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
+    match review(Webhook::Validate, &admission, &request, payload).await {
+        Ok((mut answer, unavailable)) => {
+            answer.response.warnings = None;
+            answer.response.audit_annotations.clear();
+            respond(&admission, &answer, unavailable)
+        }
+        Err(refusal) => refusal,
+    }
+}
+
 /// Readiness probe: whether this node can make decisions.
 pub(crate) async fn readyz(admission: Arc<Admission>) -> HttpResponse {
     if admission.readiness.is_stopping() {
@@ -75,14 +88,40 @@ async fn call(
     payload: web::Payload,
 ) -> HttpResponse {
     let began = Instant::now();
+    let (answer, unavailable) = match review(webhook, admission, request, payload).await {
+        Ok(reviewed) => reviewed,
+        Err(refusal) => return refusal,
+    };
+    admission.metrics.answered(answer.counted.clone(), began.elapsed(), answer.is_stale);
+    if answer.counted.decision == DENIED {
+        admission.metrics.denied(Denial {
+            time: rfc3339(admission.consensus.now_ms()),
+            namespace: answer.namespace.clone(),
+            name: answer.name.clone(),
+            reason: answer.response.result.message.clone(),
+        });
+    }
+    log(&answer, began.elapsed());
+    respond(admission, &answer, unavailable)
+}
+
+/// Returns the answer, and the reason if this node cannot decide anything. The error is the response to a request that is
+/// not a review.
+async fn review(
+    webhook: Webhook,
+    admission: &Arc<Admission>,
+    request: &HttpRequest,
+    payload: web::Payload,
+) -> Result<(Box<WebhookAnswer>, Option<String>), HttpResponse> {
+    let began = Instant::now();
     *admission.called.lock() = Some(began);
     let limit = deadline(query(request, "timeout").as_deref());
     let mut memory = admission.bodies.share();
     let body = timeout(limit, read_body(request, payload, BODY_MAX, limit, &mut memory)).await;
     let body = match body {
         Ok(Ok(body)) => body,
-        Ok(Err(error)) => return error.error_response(),
-        Err(_) => return HttpResponse::build(StatusCode::REQUEST_TIMEOUT).body("the body did not arrive in time\n"),
+        Ok(Err(error)) => return Err(error.error_response()),
+        Err(_) => return Err(HttpResponse::RequestTimeout().body("the body did not arrive in time\n")),
     };
     let left = limit.mul_f64(DECIDED_WITHIN).saturating_sub(began.elapsed());
     let decided = timeout(left, decide(admission, webhook, limit / 4, body.clone(), memory)).await;
@@ -92,21 +131,9 @@ async fn call(
     match reply {
         Reply::BadRequest(reason) => {
             tracing::warn!(target: "flotilla::admission", ?webhook, reason, "received an invalid review");
-            HttpResponse::BadRequest().body(format!("{reason}\n"))
+            Err(HttpResponse::BadRequest().body(format!("{reason}\n")))
         }
-        Reply::Review(answer) => {
-            admission.metrics.answered(answer.counted.clone(), began.elapsed(), answer.is_stale);
-            if answer.counted.decision == DENIED {
-                admission.metrics.denied(Denial {
-                    time: rfc3339(admission.consensus.now_ms()),
-                    namespace: answer.namespace.clone(),
-                    name: answer.name.clone(),
-                    reason: answer.response.result.message.clone(),
-                });
-            }
-            log(&answer, began.elapsed());
-            respond(admission, &answer, unavailable)
-        }
+        Reply::Review(answer) => Ok((answer, unavailable)),
     }
 }
 

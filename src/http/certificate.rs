@@ -162,6 +162,17 @@ impl PortCertificate {
         Ok(Self { current: RwLock::new(Current::read(&source, BTreeSet::new())?), source })
     }
 
+    /// Makes an issued certificate valid for these addresses of Services, without waiting for DNS. Blocks.
+    ///
+    /// # Errors
+    /// The certificate cannot be issued.
+    pub(crate) fn add_services(&self, mut addresses: BTreeSet<String>) -> anyhow::Result<()> {
+        addresses.extend(self.current.read().services.clone());
+        let issued = Current::read(&self.source, addresses)?;
+        *self.current.write() = issued;
+        Ok(())
+    }
+
     /// The addresses of the Services among the names. Known ones are kept: a failed lookup proves nothing.
     async fn services(&self) -> BTreeSet<String> {
         let mut known = self.current.read().services.clone();

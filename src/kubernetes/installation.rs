@@ -1,16 +1,16 @@
 //! The installation that a node belongs to: its Secret with the cluster secret, and its ConfigMap with the cluster's id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
-use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use serde_json::json;
 use uuid::Uuid;
 
-use super::client;
+use super::{ANSWER_LIMIT, client};
 
 /// The key in the Secret. The chart mounts it as a file of this name.
 const SECRET_KEY: &str = "cluster.secret";
@@ -87,6 +87,16 @@ impl Installation {
         let found = self.config_maps().get_opt(&name).await;
         let found = found.with_context(|| format!("cannot read the ConfigMap {name}"))?;
         Ok(found.map(|found| found.data.unwrap_or_default().remove(CLUSTER_KEY).unwrap_or_default()))
+    }
+
+    /// The IP addresses of the Service for clients. DNS may still have those of an earlier installation.
+    ///
+    /// # Errors
+    /// The API server does not answer, or refuses.
+    pub(crate) async fn service_addresses(&self) -> anyhow::Result<BTreeSet<String>> {
+        let services = Api::<Service>::default_namespaced(self.client.clone());
+        let found = tokio::time::timeout(ANSWER_LIMIT, services.get(&self.name)).await??;
+        Ok(found.spec.and_then(|spec| spec.cluster_ips).into_iter().flatten().collect())
     }
 
     /// Records the id of the cluster, so that empty nodes never form another one, and the certificate authority, for

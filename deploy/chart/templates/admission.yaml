@@ -25,7 +25,15 @@ metadata:
   labels:
     {{- include "flotilla.labels" $ | nindent 4 }}
 webhooks:
-  - name: {{ eq . "mutate" | ternary "pin" "judge" }}.flotilla.dev
+  {{- $paths := list . }}
+  {{- if and (eq . "validate") (eq $.Values.admission.failurePolicy "Ignore") }}
+  {{- $paths = append $paths "confirm" }}
+  {{- end }}
+  {{- range $paths }}
+  {{- if eq . "confirm" }}
+  # The same check on another connection, so that one lost call does not admit a pod.
+  {{- end }}
+  - name: {{ get (dict "mutate" "pin" "validate" "judge" "confirm" "second.judge") . }}.flotilla.dev
     admissionReviewVersions: [v1]
     sideEffects: None
     {{- if eq . "mutate" }}
@@ -62,5 +70,6 @@ webhooks:
         apiVersions: [v1]
         resources: [jobs, cronjobs]
         scope: Namespaced
+  {{- end }}
 {{- end }}
 {{- end }}

@@ -44,6 +44,7 @@ enum Loss {
 pub(super) async fn short(on: &Installation) -> anyhow::Result<()> {
     let login = on.install("admission.enabled=true").await?;
     say("the webhooks deny a pod", webhooks::enforce(on, &login)).await?;
+    say("one lost call admits no pod", webhooks::survive_a_lost_call(on)).await?;
     say("a pod runs a pushed image", on.runs_pushed_image(&login, "v1", &[&on.cluster.all[0]])).await?;
     say("the leader's machine dies", survives(on, &login)).await?;
     say("the webhooks are kept, but not recreated", webhooks::are_kept_but_not_recreated(on)).await?;

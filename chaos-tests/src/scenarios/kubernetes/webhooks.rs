@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::SOON;
 use super::installation::{Installation, Login, REGISTRY};
-use crate::client::{Client, Method, Way};
+use crate::client::{Client, Method, Reply, Way};
 use crate::image::Image;
 use crate::wait::patiently;
 
@@ -23,6 +23,9 @@ const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwe
 /// How often it is deleted.
 const DELETIONS: u32 = 100;
 
+/// If two calls race, the same one hardly wins this often.
+const DENIALS_IN_A_ROW: u32 = 20;
+
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
 /// Forbids images that were not pushed, and waits until the API server trusts the webhooks.
@@ -37,7 +40,8 @@ pub(super) async fn are_trusted(on: &Installation) -> anyhow::Result<()> {
     let api = on.cluster.kubernetes.client();
     patiently(SOON, "the webhooks are trusted", async || {
         let configuration = on.get(&format!("{CONFIGURATIONS}/flotilla")).await?;
-        ensure!(configuration["webhooks"][0]["clientConfig"]["caBundle"].is_string(), "no caBundle");
+        let mut webhooks = configuration["webhooks"].as_array().into_iter().flatten();
+        ensure!(webhooks.all(|webhook| webhook["clientConfig"]["caBundle"].is_string()), "no caBundle");
         ensure!(!admits(&api, "bad").await?, "a forbidden pod is admitted");
         ensure!(admits(&api, "good").await?, "a good pod is denied");
         Ok(())
@@ -47,16 +51,41 @@ pub(super) async fn are_trusted(on: &Installation) -> anyhow::Result<()> {
 
 /// Whether the API server would create a pod with this image. Only Flotilla may be the reason why not.
 pub(super) async fn admits(api: &Client, image: &str) -> anyhow::Result<bool> {
-    let containers = json!([{"name": "app", "image": format!("{REGISTRY}/{image}")}]);
-    let pod =
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "probe"}, "spec": {"containers": containers}});
-    let reply =
-        api.send(Method::POST, "/api/v1/namespaces/default/pods?dryRun=All", &JSON, pod.to_string().into()).await?;
+    let reply = create_pod(api, image).await?;
     if reply.text().contains("judge.flotilla.dev") {
         return Ok(false);
     }
     reply.expect(&[201])?;
     Ok(true)
+}
+
+async fn create_pod(api: &Client, image: &str) -> anyhow::Result<Reply> {
+    let containers = json!([{"name": "app", "image": format!("{REGISTRY}/{image}")}]);
+    let pod =
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "probe"}, "spec": {"containers": containers}});
+    Ok(api.send(Method::POST, "/api/v1/namespaces/default/pods?dryRun=All", &JSON, pod.to_string().into()).await?)
+}
+
+/// A forbidden pod is denied although the first of the two calls fails.
+pub(super) async fn survive_a_lost_call(on: &Installation) -> anyhow::Result<()> {
+    let api = on.cluster.kubernetes.client();
+    let set_path = async |path: &str| {
+        let patch = json!([{"op": "replace", "path": "/webhooks/0/clientConfig/service/path", "value": path}]);
+        on.kubectl(&["patch", "validatingwebhookconfiguration", "flotilla", "--type=json", "-p", &patch.to_string()])
+            .await
+    };
+    set_path("/nowhere").await?;
+    // Until the API server has the new configuration, either call may be the first to deny.
+    patiently(SOON, "only the second call denies", async || {
+        for _ in 0..DENIALS_IN_A_ROW {
+            let said = create_pod(&api, "bad").await?.text();
+            ensure!(said.contains("second.judge.flotilla.dev"), "{said}");
+        }
+        Ok(())
+    })
+    .await?;
+    ensure!(admits(&api, "good").await?, "a good pod is denied");
+    set_path("/admission/validate").await.map(drop)
 }
 
 /// The nodes restore their certificate in the configuration, but do not undo its deletion.
