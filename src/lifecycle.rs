@@ -126,7 +126,7 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
         blocking(read).await??
     };
     if let (Some(installation), Some(certificate), None) = (&installation, &certificates.clients, config.tls.files()) {
-        add_service_addresses(installation, certificate.clone()).await?;
+        add_service_addresses(installation, &config.name, certificate.clone()).await?;
     }
     let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref(), config.kubernetes_release.as_deref()).await
     {
@@ -256,12 +256,16 @@ fn certificate(
     PortCertificate::load(files.map_or_else(issued, CertificateSource::Files)).map(Arc::new)
 }
 
-/// Machines connect to the address of the Service, and must accept the certificate from the first request on.
-async fn add_service_addresses(installation: &Installation, certificate: Arc<PortCertificate>) -> anyhow::Result<()> {
-    match installation.service_addresses().await {
+/// Machines connect to the addresses of Services, and must accept the certificate from the first request on.
+async fn add_service_addresses(
+    installation: &Installation,
+    pod: &str,
+    certificate: Arc<PortCertificate>,
+) -> anyhow::Result<()> {
+    match installation.service_addresses(pod).await {
         Ok(addresses) => blocking(move || certificate.add_services(addresses)).await?,
         Err(error) => {
-            tracing::warn!(%error, "cannot read the Service; the certificate gets its address from DNS");
+            tracing::warn!(%error, "cannot read the Services; the certificate gets their addresses from DNS");
             Ok(())
         }
     }

@@ -126,10 +126,32 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-  # Machines connect to the address of the Service, so the nodes' certificates must name it.
+  # Machines connect to the addresses of the Services, so the nodes' certificates must name them.
   - apiGroups: [""]
     resources: [services]
-    resourceNames: [flotilla]
+    resourceNames:
+      - flotilla
+      - flotilla-0
+      - flotilla-1
+      - flotilla-2
+      - flotilla-3
+      - flotilla-4
+      - flotilla-5
+      - flotilla-6
+      - flotilla-7
+      - flotilla-8
+      - flotilla-9
+      - flotilla-10
+      - flotilla-11
+      - flotilla-12
+      - flotilla-13
+      - flotilla-14
+      - flotilla-15
+      - flotilla-16
+      - flotilla-17
+      - flotilla-18
+      - flotilla-19
+      - flotilla-20
     verbs: [get]
   # Nodes find each other before DNS has their addresses, and take the pod of a dead node out of the Services.
   - apiGroups: [""]

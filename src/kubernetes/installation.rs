@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
+use futures::future::try_join;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
@@ -89,14 +90,16 @@ impl Installation {
         Ok(found.map(|found| found.data.unwrap_or_default().remove(CLUSTER_KEY).unwrap_or_default()))
     }
 
-    /// The IP addresses of the Service for clients. DNS may still have those of an earlier installation.
+    /// The IP addresses of the Service for clients, and of the one for this pod alone if it has one. DNS may
+    /// still have those of an earlier installation.
     ///
     /// # Errors
     /// The API server does not answer, or refuses.
-    pub(crate) async fn service_addresses(&self) -> anyhow::Result<BTreeSet<String>> {
+    pub(crate) async fn service_addresses(&self, pod: &str) -> anyhow::Result<BTreeSet<String>> {
         let services = Api::<Service>::default_namespaced(self.client.clone());
-        let found = tokio::time::timeout(ANSWER_LIMIT, services.get(&self.name)).await??;
-        Ok(found.spec.and_then(|spec| spec.cluster_ips).into_iter().flatten().collect())
+        let both = try_join(services.get_opt(&self.name), services.get_opt(pod));
+        let (shared, own) = tokio::time::timeout(ANSWER_LIMIT, both).await??;
+        Ok([shared, own].into_iter().filter_map(|service| service?.spec?.cluster_ips).flatten().collect())
     }
 
     /// Records the id of the cluster, so that empty nodes never form another one, and the certificate authority, for

@@ -42,10 +42,14 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-  # Machines connect to the address of the Service, so the nodes' certificates must name it.
+  # Machines connect to the addresses of the Services, so the nodes' certificates must name them.
   - apiGroups: [""]
     resources: [services]
-    resourceNames: [{{ $name }}]
+    resourceNames:
+      - {{ $name }}
+      {{- range $ordinal := until 21 }}
+      - {{ $name }}-{{ $ordinal }}
+      {{- end }}
     verbs: [get]
   # Nodes find each other before DNS has their addresses, and take the pod of a dead node out of the Services.
   {{- range $resource, $verb := dict "pods" "get" "pods/status" "patch" }}

@@ -62,9 +62,17 @@ pub(super) async fn activate(on: &Installation) -> anyhow::Result<()> {
     for machine in &on.cluster.all {
         has_provider(machine, true).await?;
         set_flags(machine, directory_of(machine)?, "")?;
-        machine.restart_kubelet().await?;
+        restart_kubelet(on, machine).await?;
     }
     Ok(())
+}
+
+/// A kubelet that starts reports its pods as not ready until it has probed them, so the next one has to wait.
+async fn restart_kubelet(on: &Installation, machine: &Machine) -> anyhow::Result<()> {
+    machine.restart_kubelet().await?;
+    // Once it has tried a new pod, it has reported on the others.
+    ensure!(on.run_pod("default", machine, "absent:v1").await?.is_err(), "an image that does not exist runs");
+    on.rolled_out().await
 }
 
 /// The kubelet's configuration of providers.
@@ -140,7 +148,7 @@ async fn off_and_on(on: &Installation, cloud: &Machine) -> anyhow::Result<()> {
     on.apply(CHART, "podsMayPull=true,nodeSetup.credentialProvider=false").await?;
     for machine in &on.cluster.all {
         has_provider(machine, false).await?;
-        machine.restart_kubelet().await?;
+        restart_kubelet(on, machine).await?;
     }
     ensure!(config_of(cloud)?.contains("*.cloud.example"), "the other provider is gone");
     on.helm(&["rollback", "flotilla"]).await?;
