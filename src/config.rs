@@ -270,6 +270,12 @@ pub(crate) struct AdmissionConfig {
     #[arg(id = "admission.client_ca", long = "admission-client-ca", value_name = "FILE")]
     pub(crate) client_ca: Option<PathBuf>,
 
+    /// Addresses or networks from which the API server calls the webhooks, separated by commas. Others get 403; default: any
+    /// address may call them
+    #[arg(id = "admission.callers", long = "admission-callers", value_name = "NETWORK,…")]
+    #[arg(value_delimiter = ',', value_parser = values::network)]
+    pub(crate) callers: Vec<IpNet>,
+
     /// File or directory with initial policies, applied if the cluster has never had a policy. Until they are in force, the webhooks
     /// admit no pod: they deny it, or answer 503 while the cluster forms, which leaves the decision to `failurePolicy`
     #[arg(id = "admission.policies", long = "admission-policies", value_name = "PATH")]

@@ -14,6 +14,7 @@ mod documents;
 mod feed;
 mod health;
 mod http;
+mod image;
 mod incompatible;
 mod kubernetes;
 mod lifecycle;

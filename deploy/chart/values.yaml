@@ -165,6 +165,9 @@ admission:
   # Namespaces to exclude, besides kube-system and the registry's own. Name everything that the registry needs to start,
   # such as the namespaces of network and storage drivers. Otherwise the cluster may not start after a power cut
   excludedNamespaces: []
+  # The addresses or networks from which the API server reaches pods, such as [10.0.0.0/28]. Without them, every pod can call
+  # the webhooks, and so learn which private images exist
+  callers: []
 
 # Let only one node be evicted at a time. Nodes that are not ready can always be evicted
 podDisruptionBudget:

@@ -202,9 +202,6 @@ pub enum Command {
     },
 }
 
-/// The level from which on [`Command::RestorePartialManifest`] may be proposed.
-pub const PARTIAL_RESTORE_LEVEL: u32 = 6;
-
 /// When a manifest was last pulled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulled {
@@ -303,7 +300,9 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::ChangeDocuments { condition: Some(DocumentCondition::UnchangedSince(_)), .. }
-            | Self::ChangeRetention { condition: Some(DocumentCondition::UnchangedSince(_)), .. } => 5,
+            | Self::ChangeRetention { condition: Some(DocumentCondition::UnchangedSince(_)), .. } => {
+                level::UNCHANGED_SINCE
+            }
             Self::Found { .. }
             | Self::LinkBlob { .. }
             | Self::MountBlob { .. }
@@ -319,10 +318,11 @@ impl Command {
             | Self::PlaceNode { .. }
             | Self::DrainNode { .. }
             | Self::RaiseLevel { .. } => level::FIRST,
-            Self::ChangeRetention { .. } | Self::DeleteRepository { .. } | Self::RecordPulls(_) => 2,
-            Self::FetchManifest(_) | Self::EvictManifest { .. } => 4,
-            Self::ReleaseBlobs(_) | Self::ChangeBlocks { .. } => 5,
-            Self::RestorePartialManifest { .. } => PARTIAL_RESTORE_LEVEL,
+            Self::ChangeRetention { .. } | Self::DeleteRepository { .. } | Self::RecordPulls(_) => level::RETENTION,
+            Self::FetchManifest(_) | Self::EvictManifest { .. } => level::EVICTION,
+            Self::ReleaseBlobs(_) => level::RELEASED_BLOBS,
+            Self::ChangeBlocks { .. } => level::BLOCKS,
+            Self::RestorePartialManifest { .. } => level::PARTIAL_RESTORE,
         }
     }
 

@@ -1,6 +1,8 @@
 //! The level of the state decides by which rules entries are applied. It is a number in the state, and a command in the
 //! log raises it once every member supports the next one. So all nodes apply an entry in the same way, whichever
 //! release each of them runs (docs/adr/0010).
+//!
+//! Each constant is the level from which on a behaviour applies.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,11 +11,58 @@ use flotilla_storage::format::RELEASE;
 use serde::{Deserialize, Serialize};
 
 /// The level of a state without a row for it.
-pub(crate) const FIRST: u32 = 1;
+pub const FIRST: u32 = 1;
 
-/// The level from which on blocks have room of their own, [`crate::BLOCKS_MAX`]. Below it, they count towards
-/// [`crate::DOCUMENTS_MAX`].
-pub const BLOCK_ROOM_LEVEL: u32 = 6;
+/// Retention rules, recorded pulls, and the deletion of repositories.
+pub const RETENTION: u32 = 2;
+
+/// Repositories have sizes, which include what deleted manifests keep.
+pub const SIZES: u32 = 2;
+
+/// Neither a blob that a manifest names nor a manifest that an index lists can be deleted.
+pub const WHOLE_IMAGES: u32 = 2;
+
+/// Repositories and tags record when they were last pushed.
+pub const PUSH_TIMES: u32 = 3;
+
+/// The settings can have upstreams.
+pub const UPSTREAMS: u32 = 3;
+
+/// Manifests from upstreams are marked, and can be evicted. An upstream can have `ca` and `min_age`.
+pub const EVICTION: u32 = 4;
+
+/// Blocks and signers. The tags of signatures can move although a rule makes them immutable.
+pub const BLOCKS: u32 = 5;
+
+/// An upstream can have `login_url`.
+pub const LOGIN_URLS: u32 = 5;
+
+/// Documents can have empty lists, and further spellings of times and sizes.
+pub const SPELLINGS: u32 = 5;
+
+/// A change of documents can require that they are unchanged since a revision.
+pub const UNCHANGED_SINCE: u32 = 5;
+
+/// Refusals are remembered, so that a late copy of a refused proposal has no effect.
+pub const FINAL_REFUSALS: u32 = 5;
+
+/// Abandoned blobs are released early where a quota is reached.
+pub const RELEASED_BLOBS: u32 = 5;
+
+/// Blocks have room of their own, [`crate::BLOCKS_MAX`], and no longer count towards [`crate::DOCUMENTS_MAX`].
+pub const BLOCK_ROOM: u32 = 6;
+
+/// A manifest of a backup can be restored without everything that it names.
+pub const PARTIAL_RESTORE: u32 = 6;
+
+/// The state records which indexes list each manifest.
+pub const LISTINGS: u32 = 7;
+
+/// A block with digests can also stop its tag, whatever that points at.
+pub const UNRESOLVED_BLOCKS: u32 = 7;
+
+/// A signer can have an Ed25519 key.
+pub const ED25519_SIGNERS: u32 = 7;
 
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +81,7 @@ impl Default for Levels {
 
 impl Levels {
     /// The levels that this release supports.
-    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: BLOCK_ROOM_LEVEL };
+    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: LISTINGS };
 
     /// # Errors
     /// `Incompatible` if a state of this level is not supported. The text says what to do.

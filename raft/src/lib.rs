@@ -17,7 +17,7 @@ pub mod consensus;
 #[cfg(test)]
 mod consensus_tests;
 pub mod json;
-mod level;
+pub mod level;
 pub mod machine;
 mod member;
 pub mod names;
@@ -47,7 +47,7 @@ pub use consensus::{
     AppliedBlob, BlobCounts, Consensus, Options, ProposeError, RaftStatus, ReadError, Removal, RemoveError, Search,
     ServeError, StartError, Stopped, WholeState, replaced_by,
 };
-pub use level::{BLOCK_ROOM_LEVEL, Levels};
+pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
 pub use promises::{Pin, Promises};

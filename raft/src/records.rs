@@ -56,6 +56,11 @@ impl ManifestRecord {
     pub(crate) fn named(&self) -> BTreeSet<Digest> {
         [&self.blobs, &self.either, &self.mentions].into_iter().flatten().copied().collect()
     }
+
+    /// The entries of an index that are manifests or may be, each digest once.
+    pub(crate) fn children(&self) -> BTreeSet<Digest> {
+        self.manifests.iter().chain(&self.either).copied().collect()
+    }
 }
 
 /// A blob in a repository.

@@ -3,6 +3,7 @@
 
 mod documents;
 mod garbage;
+mod listings;
 mod past;
 mod pulls;
 mod replicas;
@@ -181,8 +182,15 @@ impl Registry {
     /// # Errors
     /// Damaged data.
     pub fn manifest_exists(&self, digest: &Digest) -> Result<bool, StorageError> {
-        let record: Option<BlobRecord> = self.row(&keys::blob(digest))?;
-        Ok(record.is_some_and(|blob| blob.manifests > 0))
+        Ok(self.manifest_holders(digest)? > 0)
+    }
+
+    /// How many repositories hold the manifest, or keep it for history.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn manifest_holders(&self, digest: &Digest) -> Result<u64, StorageError> {
+        Ok(self.row::<BlobRecord>(&keys::blob(digest))?.map_or(0, |blob| blob.manifests))
     }
 
     /// Up to `limit` tags after `after` in byte order. `after` need not exist.

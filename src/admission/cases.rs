@@ -146,6 +146,7 @@ impl Written {
                 subjects: vec![digest.parse()?],
                 kind: statement_type(kind).map_err(anyhow::Error::msg)?,
                 time_ms: Some(self.before(age)?),
+                perhaps_made_with: None,
             }),
             ("tag", [repository, tag, digest]) => {
                 let (repository, tag, digest) =

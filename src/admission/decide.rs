@@ -17,6 +17,9 @@ use crate::documents::images::ImageRules;
 use crate::documents::policy::{CompiledRule, CompiledVerb, Mode, Otherwise, Pattern, Pin, Policy, Templates};
 use crate::signatures::Proof;
 
+/// The advice for a missing signature.
+pub(super) const SEE_EXPLAIN: &str = "; see `flotilla policy explain`";
+
 /// The data that a decision may use, at one revision.
 pub(crate) trait Facts {
     fn revision(&self) -> u64;
@@ -28,8 +31,8 @@ pub(crate) trait Facts {
     fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, StorageError>;
     /// Whether a tag points at a manifest, or did so before.
     fn tag_was(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, StorageError>;
-    /// The block that stops an image, or one of its platforms.
-    fn block(&self, _: &Known) -> Result<Option<Arc<Block>>, StorageError> {
+    /// The block that concerns an image.
+    fn block(&self, _: &Known) -> Result<Option<(Arc<Block>, Blocked)>, StorageError> {
         Ok(None)
     }
     /// Whether an image has a signed statement.
@@ -89,6 +92,20 @@ impl Decision {
 pub(crate) struct Judged {
     pub(crate) image: Image,
     pub(crate) digest: Option<Digest>,
+    /// Whether its tag has named a blocked image, so that a pod needs the digest whatever the policies say.
+    pub(crate) needs_digest: bool,
+}
+
+/// How a block concerns an image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Blocked {
+    Itself,
+    /// It is an index that contains this blocked manifest.
+    Part(Digest),
+    /// Its tag has named a blocked image, and names none now.
+    DeletedTag,
+    /// Its tag has named a blocked image, and names another one now.
+    MovedTag,
 }
 
 /// An objection of a policy or a block to an image.
@@ -106,7 +123,7 @@ pub(crate) struct Finding {
 impl Finding {
     /// The document that objects, such as `policy production`.
     pub(crate) fn source(&self) -> String {
-        let kind = if matches!(self.reason, Reason::Blocked(_)) { "block" } else { "policy" };
+        let kind = if matches!(self.reason, Reason::Blocked(..)) { "block" } else { "policy" };
         format!("{kind} {}", self.policy)
     }
 }
@@ -129,7 +146,7 @@ pub(crate) enum Reason {
     /// The image does not meet a requirement.
     Unmet(Requirement),
     /// The image is blocked, for this reason.
-    Blocked(String),
+    Blocked(Blocked, String),
     /// The image lacks this signed statement.
     Unsigned(Demand),
     /// It is not known whether the image has a signed statement, for this reason.
@@ -155,7 +172,7 @@ impl Reason {
             Self::Unmet(Requirement::Digest) => "not named by its digest",
             Self::Unmet(Requirement::ImmutableTag) => "its tag can be moved",
             Self::Unmet(Requirement::MaxAge) => "too old, or not here",
-            Self::Blocked(_) => "blocked",
+            Self::Blocked(..) => "blocked",
             Self::Unsigned(demand) if demand.kind == APPROVAL => "not signed",
             Self::Unsigned(_) => "not attested",
             Self::Undecided(_) => "signatures unavailable",
@@ -180,10 +197,25 @@ impl fmt::Display for Reason {
             Self::Unmet(Requirement::MaxAge) => {
                 out.write_str("it is too old, or not in this registry; build and push it again")
             }
-            Self::Blocked(reason) => write!(out, "it is blocked ({reason}); use another image"),
-            Self::Unsigned(demand) => {
-                write!(out, "it has no {demand}; see `flotilla policy explain`")
+            Self::Blocked(Blocked::Itself, reason) => write!(out, "it is blocked ({reason}); use another image"),
+            Self::Blocked(Blocked::Part(digest), reason) => write!(
+                out,
+                "it shares the platform {:.19}… with an image that is blocked ({reason}); build that platform again, or \
+                 narrow the block with `flotilla block --platform`",
+                digest.to_string()
+            ),
+            Self::Blocked(Blocked::DeletedTag, reason) => {
+                write!(
+                    out,
+                    "its tag named an image that is blocked ({reason}), and machines may still have it; use another tag"
+                )
             }
+            Self::Blocked(Blocked::MovedTag, reason) => write!(
+                out,
+                "its tag named an image that is blocked ({reason}), and machines may still have it; add the digest of the \
+                 current one, as the mutating webhook does"
+            ),
+            Self::Unsigned(demand) => write!(out, "it has no {demand}{SEE_EXPLAIN}"),
             Self::Undecided(reason) => write!(out, "its signatures cannot be checked now: {reason}; try again"),
         }
     }
@@ -275,7 +307,7 @@ pub(crate) fn pin(
         false => decision.findings.clone(),
     };
     let mut pinned = Vec::new();
-    for judged in decision.images.iter().filter(|_| pins) {
+    for judged in decision.images.iter().filter(|judged| pins || (judged.needs_digest && !subject.is_template)) {
         let Ok(reference) = ImageReference::parse(&judged.image.text) else { continue };
         // Images that will be denied are not changed, so that the message shows the original text.
         let denied = |finding: &Finding| finding.effect == Effect::Deny && finding.image == judged.image;
@@ -319,13 +351,17 @@ fn judge(
     };
     for image in &subject.images {
         let mut known = known(facts, &image.text, to_be_pinned)?;
+        let mut needs_digest = false;
         if let Ok(known) = &mut known {
-            decision.findings.extend(facts.block(known)?.map(|block| Finding {
+            let block = facts.block(known)?;
+            needs_digest = matches!(block, Some((_, Blocked::MovedTag)));
+            let block = block.filter(|_| !needs_digest || !(to_be_pinned || subject.is_template));
+            decision.findings.extend(block.map(|(block, how)| Finding {
                 effect: Effect::Deny,
                 image: image.clone(),
                 policy: block.name.clone(),
                 rule: None,
-                reason: Reason::Blocked(block.reason.clone()),
+                reason: Reason::Blocked(how, block.reason.clone()),
             }));
             for demand in known.demands(selected.iter().copied()) {
                 let proof = facts.proof(known, demand, subject.now_ms)?;
@@ -333,7 +369,7 @@ fn judge(
             }
         }
         let digest = known.as_ref().ok().and_then(|known| known.digest);
-        decision.images.push(Judged { image: image.clone(), digest });
+        decision.images.push(Judged { image: image.clone(), digest, needs_digest });
         let mut found = findings(facts, &selected, subject, image, &known);
         let lacks_signature = |finding: &Finding| {
             finding.effect == Effect::Deny && matches!(finding.reason, Reason::Unsigned(_) | Reason::Undecided(_))

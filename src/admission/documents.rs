@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use flotilla_raft::Registry;
+use flotilla_raft::{DocumentName, Registry};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 
+use super::former_tags::FormerTags;
 use crate::documents::block::{Block, Blocks};
 use crate::documents::images::ImageRules;
 use crate::documents::in_force::{DocumentError, InForce};
@@ -13,7 +14,7 @@ use crate::documents::policy::{Mode, Policy};
 use crate::documents::settings::Settings;
 use crate::documents::signer::Signer;
 use crate::documents::{Document, InvalidDocument};
-use crate::signatures::Signers;
+use crate::signatures::Verified;
 
 /// The settings, policies, blocks and signers, which are compiled again when they change. Cheap to clone.
 #[derive(Clone)]
@@ -23,6 +24,7 @@ pub(crate) struct Documents {
     /// Whether this node was started with initial policies. If so, no decision is possible until there is a policy.
     are_expected: bool,
     own_names: Arc<[String]>,
+    verified: Arc<Verified>,
 }
 
 /// These documents at one revision.
@@ -33,7 +35,9 @@ pub(crate) struct Compiled {
     pub(crate) policies: Arc<Vec<Policy>>,
     pub(crate) rules: Arc<ImageRules>,
     pub(crate) blocks: Arc<Blocks>,
-    pub(crate) signers: Arc<Signers>,
+    pub(super) former_tags: Arc<FormerTags>,
+    pub(crate) signers: Arc<Vec<Arc<Signer>>>,
+    pub(super) verified: Arc<Verified>,
 }
 
 /// Why no decision is possible.
@@ -50,7 +54,7 @@ pub(crate) enum NoDocuments {
 impl Documents {
     /// `own_names` are names of this registry, besides those in the settings.
     pub(crate) fn new(in_force: InForce, are_expected: bool, own_names: Vec<String>) -> Self {
-        Self { in_force, compiled: Arc::default(), are_expected, own_names: own_names.into() }
+        Self { in_force, compiled: Arc::default(), are_expected, own_names: own_names.into(), verified: Arc::default() }
     }
 
     /// The revision of the last change to any document that decisions depend on.
@@ -72,8 +76,9 @@ impl Documents {
             return Err(NoDocuments::NotYet);
         }
         let changed = Self::changed(registry)?;
-        let known = self.compiled.lock().clone();
-        if let Some(compiled) = known.filter(|compiled| compiled.changed == changed && changed <= revision) {
+        // Held while they are compiled, so that the reviews of a rollout do not all do that.
+        let mut known = self.compiled.lock();
+        if let Some(compiled) = known.clone().filter(|compiled| compiled.changed == changed && changed <= revision) {
             return Ok(compiled);
         }
         let policies = self.in_force.policies_at(registry, revision)?;
@@ -89,36 +94,54 @@ impl Documents {
             policies: Arc::new(policies),
             rules: Arc::new(rules),
             blocks: self.in_force.blocks_at(registry, revision)?,
-            signers: Arc::new(Signers::new(self.in_force.signers_at(registry, revision)?)),
+            former_tags: Arc::default(),
+            signers: Arc::new(self.in_force.signers_at(registry, revision)?),
+            verified: self.verified.clone(),
         };
         if changed <= revision {
-            *self.compiled.lock() = Some(compiled.clone());
+            *known = Some(compiled.clone());
         }
         Ok(compiled)
     }
 
-    /// What would be in force if these documents were applied.
+    /// What would be in force if these documents were applied and deleted.
     ///
     /// # Errors
     /// One of them is invalid.
-    pub(crate) fn with(&self, mut compiled: Compiled, documents: &[Document]) -> Result<Compiled, InvalidDocument> {
+    pub(crate) fn with(
+        &self,
+        mut compiled: Compiled,
+        documents: &[Document],
+        deleted: &[DocumentName],
+    ) -> Result<Compiled, InvalidDocument> {
         let mut policies = Vec::clone(&compiled.policies);
-        let (mut blocks, mut signers) = (compiled.blocks.all.clone(), compiled.signers.all.clone());
+        let (mut blocks, mut signers) = (compiled.blocks.all.clone(), Vec::clone(&compiled.signers));
         for Document { name, text, .. } in documents {
             match name.kind() {
                 "policy" => replace(&mut policies, Policy::parse(text, 0)?, |policy| &policy.name),
                 "block" => replace(&mut blocks, Block::parse(text)?.into(), |block| &block.name),
                 "signer" => replace(&mut signers, Signer::parse(text)?.into(), |signer| &signer.name),
-                "settings" => {
-                    let mut rules = ImageRules::of(&Settings::parse(text)?);
-                    rules.add_names(&self.own_names);
-                    compiled.rules = Arc::new(rules);
-                }
+                "settings" => compiled.rules = self.rules_of(&Settings::parse(text)?),
                 _ => {}
             }
         }
-        let (blocks, signers) = (Arc::new(Blocks::new(blocks)), Arc::new(Signers::new(signers)));
-        Ok(Compiled { policies: Arc::new(policies), blocks, signers, ..compiled })
+        for name in deleted {
+            match name.kind() {
+                "policy" => policies.retain(|policy| policy.name != name.name()),
+                "block" => blocks.retain(|block| block.name != name.name()),
+                "signer" => signers.retain(|signer| signer.name != name.name()),
+                "settings" => compiled.rules = self.rules_of(&Settings::default()),
+                _ => {}
+            }
+        }
+        let (blocks, signers) = (Arc::new(Blocks::new(blocks)), Arc::new(signers));
+        Ok(Compiled { policies: Arc::new(policies), blocks, former_tags: Arc::default(), signers, ..compiled })
+    }
+
+    fn rules_of(&self, settings: &Settings) -> Arc<ImageRules> {
+        let mut rules = ImageRules::of(settings);
+        rules.add_names(&self.own_names);
+        Arc::new(rules)
     }
 }
 

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::Admission;
 pub(crate) use super::decide::Effect;
-use super::decide::{Known, Reason, applies, decide_pod, known};
+use super::decide::{Known, Reason, SEE_EXPLAIN, applies, decide_pod, known};
 use super::hooks::Grounds;
 use super::lookups::Lookups;
 use super::state::AsOf;
@@ -129,7 +129,7 @@ fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, namespace: &str, text: &str)
     let Grounds { facts, policies, now_ms, .. } = *grounds;
     let (decision, runs_as) = decide_pod(facts, policies, namespace, text, now_ms)?;
     let (blocks, findings): (Vec<_>, Vec<_>) =
-        decision.findings.iter().partition(|finding| matches!(finding.reason, Reason::Blocked(_)));
+        decision.findings.iter().partition(|finding| matches!(finding.reason, Reason::Blocked(..)));
     let known = known(facts, text, false)?;
     let selected = || policies.iter().filter(|policy| policy.selects(namespace));
     let beside = |policy: &Policy| {
@@ -153,7 +153,12 @@ fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, namespace: &str, text: &str)
             |finding| {
                 let rule = finding.rule.as_ref().map(ToString::to_string);
                 let summary = finding.reason.in_short().to_owned();
-                FindingExplanation { rule, effect: finding.effect, summary, reason: finding.reason.to_string() }
+                FindingExplanation {
+                    rule,
+                    effect: finding.effect,
+                    summary,
+                    reason: finding.reason.to_string().trim_end_matches(SEE_EXPLAIN).to_owned(),
+                }
             },
         )),
     };
@@ -181,34 +186,46 @@ fn demands(
     demands: BTreeSet<&Demand>,
     now_ms: u64,
 ) -> Result<Vec<DemandExplanation>, StorageError> {
-    let signers = state.documents.signers.all.iter().map(|signer| signer.name.clone()).collect();
+    let signers = state.documents.signers.iter().map(|signer| signer.name.clone()).collect();
     let any = Demand { signers, kind: APPROVAL.to_owned(), max_age: None };
     let unasked = (demands.is_empty() && !any.signers.is_empty()).then_some(&any);
     let explain = |demand: &Demand| {
         let mut signatures = Vec::new();
-        state.any_signature(image, demand, |repository, subject, Attached { manifest, statement }| {
-            let (summary, objection) = match statement {
-                Ok(statement) => {
-                    let what = if statement.kind == APPROVAL {
-                        "signature".to_owned()
-                    } else {
-                        format!("attestation {:?}", statement.kind)
-                    };
-                    let of = if image.digest == Some(*subject) { "" } else { " of its index" };
-                    let by = if statement.signers.is_empty() {
-                        "an unknown key".to_owned()
-                    } else {
-                        statement.signers.join(" and ")
-                    };
-                    let when =
-                        statement.time_ms.map_or_else(String::new, |time_ms| format!(", made at {}", rfc3339(time_ms)));
-                    (format!("{what}{of} by {by}{when}"), statement.check(subject, demand, now_ms).err())
-                }
-                Err(Unusable::Invalid(reason) | Unusable::Unread(reason)) => ("not verified".to_owned(), Some(reason)),
-            };
-            signatures.push(SignatureExplanation { manifest: format!("{repository}@{manifest}"), summary, objection });
-            false
-        })?;
+        state.any_signature(
+            image,
+            demand,
+            &state.documents.signers,
+            |repository, subject, Attached { manifest, statement }| {
+                let (summary, objection) = match statement {
+                    Ok(statement) => {
+                        let what = if statement.kind == APPROVAL {
+                            "signature".to_owned()
+                        } else {
+                            format!("attestation {:?}", statement.kind)
+                        };
+                        let of = if image.digest == Some(*subject) { "" } else { " of its index" };
+                        let by = if statement.signers.is_empty() {
+                            "an unknown key".to_owned()
+                        } else {
+                            statement.signers.join(" and ")
+                        };
+                        let when = statement
+                            .time_ms
+                            .map_or_else(String::new, |time_ms| format!(", made at {}", rfc3339(time_ms)));
+                        (format!("{what}{of} by {by}{when}"), statement.check(subject, demand, now_ms).err())
+                    }
+                    Err(Unusable::Invalid(reason) | Unusable::Unread(reason)) => {
+                        ("not verified".to_owned(), Some(reason))
+                    }
+                };
+                signatures.push(SignatureExplanation {
+                    manifest: format!("{repository}@{manifest}"),
+                    summary,
+                    objection,
+                });
+                false
+            },
+        )?;
         Ok(DemandExplanation { demand: demand.to_string(), signatures })
     };
     demands.into_iter().chain(unasked).map(explain).collect()

@@ -10,7 +10,7 @@ use actix_web::web;
 use bytes::Bytes;
 use flotilla_raft::{Consensus, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::Digest;
-use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
@@ -24,6 +24,9 @@ use crate::oci::Oci;
 use crate::oci::extract::Reference;
 use crate::signatures::search::Files;
 use crate::upstream::Fetcher;
+
+/// How many images are looked up at a time.
+const LOOKED_UP_AT_ONCE: usize = 64;
 
 const LATE: &str = "the upstream or the node that stores them did not answer in time";
 
@@ -88,8 +91,20 @@ impl Lookups {
         (lookups, admission.catch_up(patience).await)
     }
 
-    /// Fetches the manifests of the images that belong to an upstream. What takes longer than `limit` is fetched in the
-    /// background.
+    /// Looks up images for documents that are not in force yet. That and the lookups afterwards may each take `patience`.
+    pub(super) async fn for_preview(
+        admission: &Arc<Admission>,
+        rules: &ImageRules,
+        images: &[String],
+        patience: Duration,
+    ) -> Self {
+        let mut lookups = Self::within(admission, 2 * patience);
+        lookups.look_up(images.iter().filter_map(|text| in_repository(rules, text)).collect(), patience).await;
+        admission.catch_up(patience / 4).await;
+        lookups
+    }
+
+    /// Looks up the images that `images` returns, if any document depends on them.
     async fn fetch_images(
         &mut self,
         admission: &Arc<Admission>,
@@ -106,20 +121,30 @@ impl Lookups {
             else {
                 return Vec::new();
             };
-            let wanted = |text: &String| {
-                let image = ImageReference::parse(text).ok()?;
-                Some((
-                    documents.rules.repository_of(&image.registry, &image.repository)?,
-                    Reference::of(&image)?.to_string(),
-                ))
-            };
-            images(&documents.rules).iter().filter_map(wanted).collect()
+            images(&documents.rules).iter().filter_map(|text| in_repository(&documents.rules, text)).collect()
         });
-        let (found, until) = (found.await.unwrap_or_default(), Instant::now() + limit);
-        let fetched = found
-            .iter()
-            .map(|(repository, reference)| timeout_at(until, admission.fetcher.look_up(repository, reference)));
-        for (result, (repository, reference)) in join_all(fetched).await.into_iter().zip(found) {
+        self.look_up(found.await.unwrap_or_default(), limit).await;
+    }
+
+    /// Fetches the manifests of the images that belong to an upstream. What has begun and takes longer than `limit` is fetched
+    /// in the background.
+    async fn look_up(&mut self, images: Vec<(RepositoryName, String)>, limit: Duration) {
+        let (fetcher, until) = (self.fetcher.clone(), Instant::now() + limit);
+        let fetched = stream::iter(images).map(|(repository, reference)| {
+            let fetcher = fetcher.clone();
+            async move {
+                let found = async {
+                    // A timeout polls once, which would begin all that are left.
+                    if Instant::now() >= until {
+                        std::future::pending::<()>().await;
+                    }
+                    fetcher.look_up(&repository, &reference).await
+                };
+                (timeout_at(until, found).await, repository, reference)
+            }
+        });
+        let fetched: Vec<_> = fetched.buffer_unordered(LOOKED_UP_AT_ONCE).collect().await;
+        for (result, repository, reference) in fetched {
             match result {
                 Ok(Ok(blocked)) => {
                     self.blocked.extend(reference.parse().ok().map(|tag| (repository, tag)).zip(blocked))
@@ -180,10 +205,16 @@ impl Lookups {
     }
 }
 
+/// The repository and the tag or digest of an image; `None` if its name does not refer to this registry.
+fn in_repository(rules: &ImageRules, text: &str) -> Option<(RepositoryName, String)> {
+    let image = ImageReference::parse(text).ok()?;
+    Some((rules.repository_of(&image.registry, &image.repository)?, Reference::of(&image)?.to_string()))
+}
+
 impl Files for Lookups {
-    fn read(&self, digest: &Digest, size: u64) -> Result<(Bytes, Share), String> {
+    fn read(&self, digest: &Digest, size: u64, factor: usize) -> Result<(Bytes, Share), String> {
         self.wait(async {
-            let memory = self.oci.memory_to_read(usize::try_from(size).unwrap_or(usize::MAX)).await;
+            let memory = self.oci.memory_for(usize::try_from(size).unwrap_or(usize::MAX).saturating_mul(factor)).await;
             let memory = memory.map_err(|error| error.message())?;
             Ok((self.oci.read_file(digest, size).await.map_err(|error| error.message())?, memory))
         })

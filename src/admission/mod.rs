@@ -9,6 +9,7 @@ pub(crate) mod configuration;
 mod decide;
 mod documents;
 pub(crate) mod explain;
+mod former_tags;
 mod hooks;
 mod lookups;
 pub(crate) mod metrics;
@@ -51,6 +52,8 @@ pub(crate) struct Admission {
     stale: Mutex<Option<(Instant, Instant)>>,
     /// When the last review arrived.
     called: Mutex<Option<Instant>>,
+    /// The address of a caller that `admission.callers` does not name, and when it was refused.
+    refused_caller: Mutex<Option<(String, Instant)>>,
     pub(crate) metrics: metrics::Metrics,
 }
 
@@ -87,6 +90,7 @@ impl Admission {
             fetcher,
             stale: Mutex::default(),
             called: Mutex::default(),
+            refused_caller: Mutex::default(),
             metrics: metrics::Metrics::default(),
         }
     }

@@ -143,7 +143,11 @@ impl Review {
         let before =
             old.map(|old| images(old, &place.spec)).transpose().map_err(&denied)?.flatten().unwrap_or_default();
         // Images that the object already has must not prevent other changes to it.
-        let known: BTreeSet<_> = before.iter().map(|(list, image)| (*list, image.text.clone())).collect();
+        let key = |list: &'static str, image: &Image| {
+            // Each new ephemeral container starts its image once more.
+            (list, image.text.clone(), (list == "ephemeralContainers").then(|| image.container.clone()))
+        };
+        let known: BTreeSet<_> = before.iter().map(|(list, image)| key(list, image)).collect();
         let found = match images(object, &place.spec).map_err(&denied)? {
             Some(found) => found,
             None if place.is_configured => {
@@ -151,7 +155,7 @@ impl Review {
             }
             None => return Err(denied(format!("{} is missing", field_of(&place.spec)))),
         };
-        let images = found.into_iter().filter(|(list, image)| !known.contains(&(*list, image.text.clone())));
+        let images = found.into_iter().filter(|(list, image)| !known.contains(&key(list, image)));
         let images: Vec<Image> = images.map(|(_, image)| image).collect();
         if images.len() > IMAGES_MAX {
             return Err(denied(format!(

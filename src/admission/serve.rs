@@ -44,6 +44,10 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const QUIET_FOR: Duration = Duration::from_secs(1);
 const DRAINED_WITHIN: Duration = Duration::from_secs(5);
 
+/// How often a refused caller is logged, and for how long it is a problem.
+const LOGGED_EVERY: Duration = Duration::from_secs(10);
+const REPORTED_FOR: Duration = Duration::from_secs(10 * 60);
+
 /// The validating webhook.
 pub(crate) async fn validate(admission: Arc<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
     call(Webhook::Validate, &admission, &request, payload).await
@@ -114,6 +118,7 @@ async fn review(
     payload: web::Payload,
 ) -> Result<(Box<WebhookAnswer>, Option<String>), HttpResponse> {
     let began = Instant::now();
+    admission.check_caller(request)?;
     *admission.called.lock() = Some(began);
     let limit = deadline(query(request, "timeout").as_deref());
     let mut memory = admission.bodies.share();
@@ -230,6 +235,30 @@ fn log(answer: &WebhookAnswer, took: Duration) {
 }
 
 impl Admission {
+    /// Refuses callers that `admission.callers` does not name. A review would show them which private images exist.
+    fn check_caller(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+        let (callers, address) =
+            (&self.config.admission.callers, request.peer_addr().map(|peer| peer.ip().to_canonical()));
+        if callers.is_empty() || address.is_some_and(|address| callers.iter().any(|network| network.contains(&address)))
+        {
+            return Ok(());
+        }
+        let address = address.map(|address| address.to_string()).unwrap_or_default();
+        let mut refused = self.refused_caller.lock();
+        if refused.as_ref().is_none_or(|(_, at)| at.elapsed() > LOGGED_EVERY) {
+            tracing::warn!(target: "flotilla::admission", address, "refused a review: admission.callers does not name its sender");
+            *refused = Some((address.clone(), Instant::now()));
+        }
+        Err(HttpResponse::Forbidden().body(format!("admission.callers does not name {address}\n")))
+    }
+
+    /// The address of a caller that was refused lately, if no other was accepted. It may be the API server.
+    pub(crate) fn refused_caller(&self) -> Option<String> {
+        let is_called = self.called.lock().is_some_and(|called| called.elapsed() < REPORTED_FOR);
+        let refused = self.refused_caller.lock().clone().filter(|_| !is_called);
+        refused.filter(|(_, at)| at.elapsed() < REPORTED_FOR).map(|(address, _)| address)
+    }
+
     /// Waits until the API server no longer sends reviews to this stopping node.
     pub(crate) async fn drain(&self) {
         let began = Instant::now();

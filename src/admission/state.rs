@@ -6,17 +6,16 @@ use std::sync::Arc;
 use flotilla_raft::{Changed, Place, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
-use super::decide::{Facts, Known};
+use super::decide::{Blocked, Facts, Known};
 use super::documents::Compiled;
 use super::lookups::Lookups;
 use crate::documents::block::Block;
 use crate::documents::demand::Demand;
 use crate::documents::images::ImageRules;
+use crate::documents::signer::Signer;
+use crate::image::ImageGraph;
 use crate::signatures::Proof;
 use crate::signatures::search::{Attached, SignatureSearch, Unusable};
-
-/// How many indexes that list an image are searched for signatures.
-const INDEXES_MAX: usize = 64;
 
 /// How many changes during a decision are examined. With more, it is made again.
 const CHANGES_MAX: usize = 1000;
@@ -49,11 +48,12 @@ impl<'a> AsOf<'a> {
 
     /// Calls `is_enough` for each signature that may concern an image, with its repository and the manifest that it is attached
     /// to: the image, or an index that lists it. Returns whether it ever was. `demand` says where else to look, and what to read
-    /// first.
+    /// first. The keys of these `signers` are tried.
     pub(super) fn any_signature(
         &self,
         image: &Known,
         demand: &Demand,
+        signers: &[Arc<Signer>],
         mut is_enough: impl FnMut(&RepositoryName, &Digest, Attached) -> bool,
     ) -> Result<bool, StorageError> {
         self.any_place(image, demand, |repository, subject| {
@@ -61,12 +61,33 @@ impl<'a> AsOf<'a> {
             let search = SignatureSearch {
                 registry,
                 revision: *revision,
-                signers: &documents.signers,
+                signers,
+                verified: &documents.verified,
                 files: *lookups,
                 repository,
             };
             search.any(subject, &demand.kind, |attached| is_enough(repository, subject, attached))
         })
+    }
+
+    fn signers_of(&self, demand: &Demand) -> Vec<Arc<Signer>> {
+        self.documents.signers.iter().filter(|signer| demand.signers.contains(&signer.name)).cloned().collect()
+    }
+
+    /// The block of an image that the tag in a reference has named before, or that was blocked under this tag.
+    fn earlier_block(&self, image: &Known) -> Result<Option<Arc<Block>>, StorageError> {
+        let Compiled { blocks, former_tags, .. } = &self.documents;
+        let Some(tag) = image.reference.tag.as_ref().filter(|_| image.reference.digest.is_none()) else {
+            return Ok(None);
+        };
+        if let Some(block) = image.names().find_map(|name| blocks.of_name(name, tag, false)) {
+            return Ok(Some(block.clone()));
+        }
+        let Some(repository) = &image.repository else { return Ok(None) };
+        match blocks.of_short_name(repository, tag) {
+            Some(block) => Ok(Some(block.clone())),
+            None => former_tags.block_of(&self.registry, blocks, self.revision, repository, tag),
+        }
     }
 
     fn any_place(
@@ -76,9 +97,9 @@ impl<'a> AsOf<'a> {
         mut is_enough: impl FnMut(&RepositoryName, &Digest) -> Result<bool, StorageError>,
     ) -> Result<bool, StorageError> {
         let Some(digest) = image.digest else { return Ok(false) };
-        let signers = self.documents.signers.all.iter().filter(|signer| demand.signers.contains(&signer.name));
+        let signers = self.signers_of(demand);
         let mut repositories: Vec<_> =
-            image.repository.iter().chain(signers.flat_map(|signer| &signer.repository)).collect();
+            image.repository.iter().chain(signers.iter().flat_map(|signer| &signer.repository)).collect();
         repositories.sort();
         repositories.dedup();
         let mut is_signed = |subject: &Digest| {
@@ -94,8 +115,9 @@ impl<'a> AsOf<'a> {
         }
         // cosign only signs the index, unless it is told otherwise.
         let Some(repository) = &image.repository else { return Ok(false) };
-        for index in self.registry.indexes_with(repository, &digest, INDEXES_MAX)? {
-            if self.manifest(repository, &index)?.is_some() && is_signed(&index)? {
+        let images = ImageGraph::new(&self.registry, repository).at(self.revision);
+        for index in images.containers(digest, ImageGraph::SIGNING_MAX)? {
+            if is_signed(&index)? {
                 return Ok(true);
             }
         }
@@ -133,29 +155,39 @@ impl Facts for AsOf<'_> {
         self.registry.tag_was(repository, tag, digest, self.revision)
     }
 
-    fn block(&self, image: &Known) -> Result<Option<Arc<Block>>, StorageError> {
+    fn block(&self, image: &Known) -> Result<Option<(Arc<Block>, Blocked)>, StorageError> {
         let blocks = &self.documents.blocks;
         if blocks.all.is_empty() {
             return Ok(None);
         }
-        let stored = image.repository.as_ref().zip(image.digest.as_ref());
-        let record =
-            stored.map(|(repository, digest)| self.registry.manifest(repository, digest)).transpose()?.flatten();
-        let mut digests = image.digest.iter().chain(record.iter().flat_map(|record| &record.manifests));
-        let by_digest = digests.find_map(|digest| blocks.of_digest(digest));
+        let digests = match image.repository.as_ref().zip(image.digest) {
+            Some((repository, digest)) => ImageGraph::new(&self.registry, repository).with_deleted().digests(digest)?,
+            None => Vec::from_iter(image.digest),
+        };
+        if let Some((digest, block)) = digests.into_iter().find_map(|digest| Some((digest, blocks.of_digest(&digest)?)))
+        {
+            let how = if image.digest == Some(digest) { Blocked::Itself } else { Blocked::Part(digest) };
+            return Ok(Some((block.clone(), how)));
+        }
         let by_name = |name| blocks.of_name(name, image.reference.tag.as_ref()?, image.digest.is_some());
-        Ok(by_digest.or_else(|| image.names().find_map(by_name)).cloned())
+        if let Some(block) = image.names().find_map(by_name) {
+            return Ok(Some((block.clone(), Blocked::Itself)));
+        }
+        let how = if image.digest.is_some() { Blocked::MovedTag } else { Blocked::DeletedTag };
+        Ok(self.earlier_block(image)?.map(|block| (block, how)))
     }
 
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {
         let mut unread = None;
-        let is_found = self.any_signature(image, demand, |_, subject, attached| match attached.statement {
-            Ok(statement) => statement.check(subject, demand, now_ms).is_ok(),
-            Err(Unusable::Unread(reason)) => {
-                unread.get_or_insert(reason);
-                false
+        let is_found = self.any_signature(image, demand, &self.signers_of(demand), |_, subject, attached| {
+            match attached.statement {
+                Ok(statement) => statement.check(subject, demand, now_ms).is_ok(),
+                Err(Unusable::Unread(reason)) => {
+                    unread.get_or_insert(reason);
+                    false
+                }
+                Err(Unusable::Invalid(_)) => false,
             }
-            Err(Unusable::Invalid(_)) => false,
         })?;
         if is_found {
             return Ok(Proof::Found);

@@ -5,7 +5,7 @@ use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{
-    BLOCK_ROOM_LEVEL, Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry, WholeState as _,
+    Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry, WholeState as _, level,
 };
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
@@ -308,7 +308,7 @@ pub(super) async fn change(node: &Node, command: Command) -> Result<u64, HttpErr
 
 /// The response to a refusal, with the upgrade as a way out where it is one.
 pub(super) fn explained(node: &Node, refusal: Refusal) -> HttpError {
-    if !matches!(refusal, Refusal::DocumentsFull { .. }) || node.consensus.level() >= BLOCK_ROOM_LEVEL {
+    if !matches!(refusal, Refusal::DocumentsFull { .. }) || node.consensus.level() >= level::BLOCK_ROOM {
         return refusal.into();
     }
     let message = format!(
@@ -370,7 +370,9 @@ async fn put_on_terms(node: &Node, documents: Vec<Document>, terms: Terms) -> Re
         (Some(expected), ..) => Some(DocumentCondition::At(expected)),
         (_, Some(_), [only]) => Some(DocumentCondition::At(only.revision)),
         // Below that level, a change since `compare` goes unnoticed.
-        (_, since, _) => since.filter(|_| node.consensus.level() >= 5).map(DocumentCondition::UnchangedSince),
+        (_, since, _) => {
+            since.filter(|_| node.consensus.level() >= level::UNCHANGED_SINCE).map(DocumentCondition::UnchangedSince)
+        }
     };
     let revision = change(node, documents::put(differing, condition)).await?;
     made.into_iter().for_each(|change| change.revision = revision);

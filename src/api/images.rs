@@ -1,23 +1,26 @@
 //! Lists all images at one revision, for exports.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use actix_web::http::StatusCode;
-use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, web};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, get, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{ManifestRecord, RepositoryName, Tag};
+use flotilla_raft::{DocumentName, ManifestRecord, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::audit::abbreviated;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::record::HandlerNotes;
 use crate::http::request::query;
 use crate::http::revision::answer;
-use crate::http::view::{Repository, View, VisibleBlocks};
+use crate::http::view::{Repository, View};
 use crate::node::Node;
 use crate::oci::extract::encoded;
 use crate::oci::{manifests, past};
@@ -40,10 +43,13 @@ pub(crate) struct Images {
     pub(crate) revision: u64,
     pub(crate) tags: Vec<TagOfImage>,
     pub(crate) manifests: Vec<ImageManifest>,
-    /// The documents that block manifests on this page now. Without the permission `audit`, they name only what the client
-    /// may pull.
+    /// The documents that block manifests on this page now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) blocks: Vec<String>,
+    /// The blocked manifests that are left out with their tags, as `REPOSITORY@DIGEST`, because the client lacks the permission
+    /// `audit`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) withheld: Vec<String>,
 }
 
 /// A tag and the manifest that it points at.
@@ -154,7 +160,8 @@ struct Rows {
     tags: Vec<TagOfImage>,
     manifests: Vec<FoundManifest>,
     /// The texts of their blocks.
-    blocks: Vec<String>,
+    blocks: BTreeMap<DocumentName, String>,
+    withheld: Vec<String>,
     /// Where the next page begins; `None` on the last one.
     next: Option<Position>,
 }
@@ -189,8 +196,13 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     let rows = blocking_http(move || read(&view, revision, after, &wanted, only_tags)).await?;
     past::still_kept(&node.oci, revision)?;
 
-    let mut images =
-        Images { revision, tags: rows.tags, manifests: Vec::with_capacity(rows.manifests.len()), blocks: rows.blocks };
+    let mut images = Images {
+        revision,
+        tags: rows.tags,
+        manifests: Vec::with_capacity(rows.manifests.len()),
+        blocks: rows.blocks.into_values().collect(),
+        withheld: rows.withheld,
+    };
     for FoundManifest { repository, digest, record, blobs, fetched } in rows.manifests {
         let content = match manifests::bytes(&node.oci, &digest, &record).await {
             Ok(bytes) => Some(STANDARD.encode(bytes)),
@@ -211,6 +223,9 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
             fetched: Some(fetched),
         });
     }
+    let manifests =
+        images.manifests.iter().map(|manifest| abbreviated(&manifest.digest.to_string()).to_owned()).collect();
+    request.extensions_mut().insert(HandlerNotes { manifests, ..HandlerNotes::default() });
     let mut response = answer(revision, freshness);
     if let Some(next) = rows.next {
         let (pattern, next) = (encoded(&pattern).to_string(), next.to_string());
@@ -242,7 +257,6 @@ fn read(
         None => first_after(None)?,
     };
     let mut rows = Rows::default();
-    let mut blocks = VisibleBlocks::new(view);
     // Entries that did not exist at the revision count as well, so that no page takes long.
     let (mut room, mut bytes) = (ROWS_MAX, 0);
     while room > 0
@@ -256,6 +270,9 @@ fn read(
                 room -= tags.len();
                 for (tag, digest) in tags {
                     let Some(digest) = digest else { continue };
+                    if !only_tags && view.withholds(&digest)? {
+                        continue;
+                    }
                     let (moved, pushed_ms) = last_push(&repository, &tag, revision)?;
                     rows.tags.push(TagOfImage {
                         repository: repository.name().clone(),
@@ -276,9 +293,13 @@ fn read(
                 let mut within = last.map_or(Within::End, |last| Within::Manifests(Some(last)));
                 for (digest, record) in manifests {
                     let Some(record) = record else { continue };
+                    if view.withholds(&digest)? {
+                        rows.withheld.push(format!("{repository}@{digest}"));
+                        continue;
+                    }
                     let blobs = repository.blobs_at(&record, revision)?;
                     let fetched = repository.is_fetched(&digest)?;
-                    bytes += record.size + blocks.add(&repository, digest)?;
+                    bytes += record.size + view.add_blocks(&digest, &mut rows.blocks)?;
                     rows.manifests.push(FoundManifest {
                         repository: repository.clone(),
                         digest,
@@ -296,7 +317,6 @@ fn read(
             Within::End => first_after(Some(repository.name()))?,
         };
     }
-    rows.blocks = blocks.into_texts();
     rows.next = position.map(|(repository, within)| Position { repository: repository.name().clone(), within });
     Ok(rows)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
+use flotilla_raft::DocumentName;
 use flotilla_raft::json::Object;
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,7 @@ async fn fetch_running(
 
 /// Lists the images of pods and workloads that could not start again if these documents were applied. Applies nothing.
 #[utoipa::path(
+    params(("delete" = Option<String>, Query, description = "Instead of a body: a document to delete, as `KIND/NAME`. May be repeated")),
     request_body(content = String, content_type = "application/yaml", description = "As for applying them"),
     responses((status = 200, body = StoppedImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 )]
@@ -93,8 +95,11 @@ async fn preview_documents(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let documents = documents_in(&node, &request, payload).await?;
+    let deleted =
+        query_all(&request, "delete").iter().map(|name| name.parse()).collect::<Result<Vec<DocumentName>, _>>();
+    let deleted = deleted.map_err(|invalid| refused(format_args!("delete: {invalid}")))?;
+    let applied = if deleted.is_empty() { documents_in(&node, &request, payload).await? } else { Vec::new() };
     let freshness = node.catch_up().await?;
-    let stopped = node.running.stopped_by(documents).await?;
+    let stopped = node.running.stopped_by(applied, deleted).await?;
     Ok(at_revision(node.consensus.applied_index(), freshness, &StoppedImages { stopped }))
 }

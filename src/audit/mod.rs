@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 
 use crate::config::AuditConfig;
 use crate::timestamp::{now, rfc3339};
-pub(crate) use record::AuditRecord;
 use record::Lines;
+pub(crate) use record::{AuditRecord, abbreviated};
 pub(crate) use search::{Action, AuditFilter, FOUND_MAX, SearchError, newest};
 
 /// The most bytes that may wait to be written.

@@ -40,6 +40,9 @@ pub(crate) struct AuditRecord<'a> {
     /// The digest of the manifest or blob.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<Cow<'a, str>>,
+    /// For a page of an export, the first twelve digits of each manifest on it. A search only returns those that it was for.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub(crate) manifests: Cow<'a, [String]>,
     /// Why the request was allowed: `rules[2]`, `admins`, `operator` or `kubernetes`; null if it was refused or needs no
     /// permission.
     pub(crate) allowed_by: Option<Cow<'a, str>>,
@@ -62,7 +65,9 @@ pub(crate) struct AuditRecord<'a> {
 impl AuditRecord<'_> {
     /// Whether a manifest or blob was sent, received or asked for.
     pub(crate) fn is_about(&self, digest: &str) -> bool {
-        self.digest.as_deref() == Some(digest) || self.path.ends_with(digest)
+        self.digest.as_deref() == Some(digest)
+            || self.path.ends_with(digest)
+            || self.manifests.iter().any(|manifest| manifest == abbreviated(digest))
     }
 
     /// The path for a table: of a digest at its end, only the first twelve digits.
@@ -72,6 +77,12 @@ impl AuditRecord<'_> {
             _ => self.path.to_string(),
         }
     }
+}
+
+/// The first twelve digits of a digest. An export has up to a thousand manifests on a page.
+pub(crate) fn abbreviated(digest: &str) -> &str {
+    let digits = digest.split_once(':').map_or(digest, |(_, digits)| digits);
+    digits.get(..12).unwrap_or(digits)
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -91,7 +102,7 @@ impl Lines {
     pub(super) fn push(&mut self, record: &AuditRecord<'_>) {
         let AuditRecord { time, node, request_id, who, groups, authenticated_by, login, address, user_agent, .. } =
             record;
-        let AuditRecord { method, path, repository, tags, also, digest, allowed_by, .. } = record;
+        let AuditRecord { method, path, repository, tags, also, digest, manifests, allowed_by, .. } = record;
         let AuditRecord { status, received_bytes, sent_bytes, duration_ms, revision, quorum_lost_s, lost, .. } = record;
         let texts = [
             ("{\"time\":\"", Some(time)),
@@ -108,7 +119,8 @@ impl Lines {
             (",\"digest\":\"", digest.as_ref()),
             (",\"allowed_by\":\"", allowed_by.as_ref()),
         ];
-        let lists = [(",\"groups\":[", groups), (",\"tags\":[", tags), (",\"also\":[", also)];
+        let lists =
+            [(",\"groups\":[", groups), (",\"tags\":[", tags), (",\"also\":[", also), (",\"manifests\":[", manifests)];
         let (start, mut quotes) = (self.text.len(), 0);
         for (name, value) in texts {
             if let Some(value) = value {
@@ -178,7 +190,7 @@ mod tests {
         let texts = serde_json::json!({
             "time": "t", "node": odd, "request_id": "r", "who": odd, "groups": [odd, "b"], "authenticated_by": "a",
             "login": odd, "address": "::1", "user_agent": odd, "method": "GET", "path": odd, "repository": "team/app",
-            "tags": ["v1"], "also": [odd], "digest": "d", "allowed_by": "admins", "status": 200, "received_bytes": 1,
+            "tags": ["v1"], "also": [odd], "digest": "d", "manifests": ["m"], "allowed_by": "admins", "status": 200, "received_bytes": 1,
             "sent_bytes": u64::MAX, "duration_ms": 2, "revision": 3, "quorum_lost_s": 4, "lost": 5,
         });
         let record: AuditRecord<'static> = serde_json::from_value(texts.clone()).expect("a record");

@@ -1,13 +1,13 @@
 //! Searches the audit log of this node.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::time::Duration;
 
 use flotilla_raft::rules::GlobMatcher;
 
-use super::{AuditLog, AuditRecord, Log, files};
+use super::{AuditLog, AuditRecord, Log, abbreviated, files};
 
 /// How long a search waits for others.
 const SEARCH_WAIT: Duration = Duration::from_secs(10);
@@ -49,6 +49,7 @@ impl Log {
     fn search(&self, wanted: &AuditFilter) -> Result<Vec<AuditRecord<'static>>, SearchError> {
         let _turn = self.0.searching.try_lock_for(SEARCH_WAIT).ok_or(SearchError::Busy)?;
         let mut found: Vec<AuditRecord<'static>> = Vec::new();
+        let digests: HashSet<&str> = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
         for (_, path) in files(&self.0.dir)?.into_iter().rev() {
             let room = FOUND_MAX - found.len();
             let (mut matching, mut is_older) = (VecDeque::new(), false);
@@ -57,9 +58,15 @@ impl Log {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 opened => opened?,
             };
-            for line in BufReader::new(file).split(b'\n') {
+            for (number, line) in BufReader::new(file).split(b'\n').enumerate() {
+                let line = line?;
+                // The first record says whether older files matter.
+                if number > 0 && !digests.is_empty() && !may_mention(&line, &digests) {
+                    continue;
+                }
                 // After a crash, a line may be incomplete.
-                let Ok(record) = serde_json::from_slice::<AuditRecord<'static>>(&line?) else { continue };
+                let Ok(mut record) = serde_json::from_slice::<AuditRecord<'static>>(&line) else { continue };
+                record.manifests.to_mut().retain(|manifest| digests.contains(manifest.as_str()));
                 is_older |= *record.time < *wanted.since;
                 if wanted.matches(&record) {
                     matching.push_back(record);
@@ -76,6 +83,13 @@ impl Log {
         }
         Ok(found)
     }
+}
+
+/// Whether a line may be about one of these abbreviated digests. That is much faster than parsing it.
+fn may_mention(line: &[u8], digests: &HashSet<&str>) -> bool {
+    let Ok(line) = str::from_utf8(line) else { return false };
+    let mut named = line.match_indices("sha").filter_map(|(start, _)| line.get(start..start + 19));
+    named.any(|digest| digests.contains(abbreviated(digest))) || line.contains("\"manifests\":")
 }
 
 /// The records that a search is for. `None` includes all.

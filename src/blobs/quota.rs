@@ -3,15 +3,12 @@
 use std::time::Duration;
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Command, Refusal, RepositoryName, WholeState as _};
+use flotilla_raft::{Command, Refusal, RepositoryName, WholeState as _, level};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::Blobs;
 use crate::blocking::blocking;
-
-/// The level of the state that has [`Command::ReleaseBlobs`].
-const RELEASE_LEVEL: u32 = 5;
 
 /// How many blobs one log entry removes, and the most entries for one request.
 const ONE_ENTRY: usize = 100;
@@ -35,7 +32,7 @@ impl Blobs {
         for _ in 0..ENTRIES_MAX {
             let refusal = consensus.registry().over_quota(&rules, repository, digest, size)?;
             let Some(Refusal::QuotaExceeded { repositories, limit_bytes, .. }) = refusal else { break };
-            if consensus.level() < RELEASE_LEVEL || size > limit_bytes {
+            if consensus.level() < level::RELEASED_BLOBS || size > limit_bytes {
                 break;
             }
             let quota = Quota { repositories, bytes: limit_bytes };

@@ -86,7 +86,7 @@ impl Apply {
             };
             is_asked |= self.show(name, old.as_deref(), text);
             if old.as_ref() != Some(text) && decides_on_pods(name) {
-                deciding.push(text.clone());
+                deciding.push((name.clone(), text.clone()));
             }
         }
         is_asked |= show_stopped(&self.node, deciding).await;

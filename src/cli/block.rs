@@ -13,15 +13,19 @@ use super::confirm;
 use super::documents::{change, show_changes, texts};
 use super::output::{complain, counted, say};
 use crate::api::audit::AuditRecords;
-use crate::api::blocks::{BlockPlan, BlockedPlace};
+use crate::api::blocks::{BlockPlan, BlockedPlace, PlannedVersion};
+use crate::audit::AuditRecord;
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
-use crate::documents::image_reference::lone_digest;
+use crate::documents::image_reference::{lone_digest, without_scheme};
+use crate::image::Platform;
+use crate::timestamp::{now, rfc3339};
+use crate::values::duration;
 use crate::values::text::bare;
 
-/// How many digests one search of the audit log names.
-const SEARCHED_TOGETHER: usize = 40;
+/// How many digests one search of the audit log names. Proxies accept URLs of 8 KiB.
+const SEARCHED_TOGETHER: usize = 90;
 
-/// How many blocks an error lists.
+/// How many blocks an error lists, and how many versions a plan.
 const LISTED_MAX: usize = 20;
 
 /// How often a block is read and written if others change it in between.
@@ -30,8 +34,8 @@ const ATTEMPTS: usize = 10;
 /// Stop an image everywhere: no pulls, no new pods, and it is not fetched again.
 ///
 /// Blocks all manifests that the tag has had, with all platforms, under every name. They are kept as evidence. The command
-/// shows what it would stop, and asks. The exit status is 1 if a node has not confirmed the block, or if the current digest of the
-/// tag is unknown. `flotilla get block` prints all blocks.
+/// shows what it would stop, and asks. The exit status is 1 if a node has not confirmed the block, or if it is incomplete: the
+/// current digest of the tag is unknown, or pods could still be created with the image. `flotilla get block` prints all blocks.
 ///
 /// Example: `flotilla block docker.io/aquasec/trivy:0.69.4 --reason CVE-2026-33634`
 #[derive(Debug, clap::Args)]
@@ -44,7 +48,19 @@ pub(super) struct BlockCommand {
     #[arg(long, value_name = "TEXT", value_parser = block::reason)]
     reason: String,
 
-    /// Do not ask for confirmation
+    /// Only the image that the tag names now, so that earlier ones stay available
+    #[arg(long, conflicts_with = "since")]
+    current: bool,
+
+    /// Only the images that the tag got after this date or time (UTC), or within a duration such as 3d
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<String>,
+
+    /// Only the images for this platform, such as linux/amd64. May be repeated
+    #[arg(long, value_name = "OS/ARCH")]
+    platform: Vec<Platform>,
+
+    /// Do not ask for confirmation: block what is stored here at once, and then look for more
     #[arg(long)]
     yes: bool,
 
@@ -67,7 +83,12 @@ pub(super) struct Unblock {
 }
 
 fn image(text: &str) -> Result<String, String> {
-    BlockTarget::parse(text).map(|_| bare(text).to_owned())
+    let text = without_scheme(bare(text));
+    BlockTarget::parse(text).map(|_| text.to_owned())
+}
+
+fn time(text: &str) -> Result<String, &'static str> {
+    duration::point_in_time(text, now()).map(|time| rfc3339(time.as_millis() as u64))
 }
 
 /// Writes the text that `change` makes of the current block with this name, if it returns one. Starts again if somebody else
@@ -116,11 +137,20 @@ impl BlockCommand {
     }
 
     async fn block(&self) -> anyhow::Result<ExitCode> {
-        let fill = |request: RequestBuilder| request.query(&[("image", &self.image)]).timeout(api::PATIENCE);
-        let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
-        let plan: BlockPlan = api::accepted(answer).await?.json().await?;
-        if let Some(digest) = lone_digest(&self.image).filter(|digest| !plan.digests.contains(digest)) {
-            bail!("this node runs an earlier release, which needs the name of the image: write REPOSITORY@{digest}");
+        // The upstream, Kubernetes and the audit log can take long. If this plan fails, the full one says why.
+        let first = if self.yes { self.plan(true).await.ok() } else { None };
+        let mut written = match &first {
+            Some(first) => Some(self.write(first).await?),
+            None => None,
+        };
+        let plan = match self.plan(false).await {
+            Err(error) if first.is_some() => return Err(error.context("the block is in force, but incomplete")),
+            plan => plan?,
+        };
+        let is_same =
+            |first: &BlockPlan| first.digests.is_superset(&plan.digests) && first.unresolved == plan.unresolved;
+        if self.yes && !first.as_ref().is_some_and(is_same) {
+            written = Some(self.write(&plan).await?);
         }
         self.show(&plan).await;
         if self.dry_run {
@@ -129,20 +159,51 @@ impl BlockCommand {
         if !self.yes {
             let answer = confirm::ask("Block it?", false).await?;
             ensure!(answer.context("Nothing was blocked: add --yes to block this")?, "Nothing was blocked");
+            written = Some(self.write(&plan).await?);
         }
-        let name = Block::name_for(&plan.image);
-        let merged = |current: Option<Block>| {
-            let digests = current.into_iter().flat_map(|block| block.digests).chain(plan.digests.iter().copied());
-            Some(Block::write(&plan.image, &self.reason, &digests.collect()))
-        };
-        // The same text changes nothing, so it may be sent again while a leader is elected.
-        let answer = api::patiently(async || update(&self.node, &name, "", &merged).await).await?;
-        show_changes(answer.expect("there is always a text to write")).await?;
+        written.transpose()?;
         if let Some(reason) = plan.incomplete {
             bail!("the block is in force, but incomplete: {reason}");
         }
-        say("Blocked on all nodes: no pulls, no new pods, and it is not fetched again.");
+        match plan.pods_not_stopped {
+            None => say("Blocked on all nodes: no pulls, no new pods, and it is not fetched again."),
+            Some(reason) => say(format_args!(
+                "Blocked on all nodes: no pulls, and it is not fetched again. Machines that have the image may still start it, \
+                 because {reason}."
+            )),
+        }
         Ok(ExitCode::SUCCESS)
+    }
+
+    async fn plan(&self, is_quick: bool) -> anyhow::Result<BlockPlan> {
+        let mut query = Vec::from_iter(self.platform.iter().map(|platform| ("platform", platform.to_string())));
+        query.extend(self.current.then(|| ("current", "true".to_owned())));
+        query.extend(self.since.clone().map(|since| ("since", since)));
+        let is_narrowed = !query.is_empty();
+        query.extend([("image", self.image.clone()), ("quick", is_quick.to_string())]);
+        let fill = |request: RequestBuilder| request.query(&query).timeout(api::PATIENCE);
+        let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
+        let plan: BlockPlan = api::accepted(answer).await?.json().await?;
+        if let Some(digest) = lone_digest(&self.image).filter(|digest| !is_narrowed && !plan.digests.contains(digest)) {
+            bail!("this node runs an earlier release, which needs the name of the image: write REPOSITORY@{digest}");
+        }
+        ensure!(
+            plan.narrowed || !is_narrowed,
+            "this node runs an earlier release, which cannot narrow a block: use another node, or block NAME@DIGEST"
+        );
+        Ok(plan)
+    }
+
+    /// Writes the block and prints the change. The inner error names the nodes that have not confirmed it.
+    async fn write(&self, plan: &BlockPlan) -> anyhow::Result<anyhow::Result<()>> {
+        let name = Block::name_for(&plan.image);
+        let merged = |current: Option<Block>| {
+            let digests = current.into_iter().flat_map(|block| block.digests).chain(plan.digests.iter().copied());
+            Some(plan.text(&self.reason, &digests.collect()))
+        };
+        // The same text changes nothing, so it may be sent again while a leader is elected.
+        let answer = api::patiently(async || update(&self.node, &name, "", &merged).await).await?;
+        Ok(show_changes(answer.expect("there is always a text to write")).await)
     }
 
     async fn show(&self, plan: &BlockPlan) {
@@ -155,14 +216,22 @@ impl BlockCommand {
         for digest in plan.digests.iter().filter(|digest| plan.places.iter().all(|place| place.digest != **digest)) {
             say(format_args!("  {:.19}…  not stored here", digest.to_string()));
         }
+        if plan.versions.len() > 1 {
+            plan.versions.iter().take(LISTED_MAX).for_each(|version| say(version_line(version)));
+        }
+        if plan.versions.len() > LISTED_MAX {
+            say(format_args!("  version    and {} earlier ones", plan.versions.len() - LISTED_MAX));
+        }
         plan.used_by.iter().for_each(|user| say(format_args!("  used by    {user}")));
+        plan.pods.iter().for_each(|pod| say(format_args!("  used by    Pod {pod}")));
         match self.pulls(&plan.digests).await {
             Ok(pulls) if pulls.is_empty() => say("  No pulls are recorded. Nodes with auth = off keep no audit log."),
             Ok(pulls) => pulls.iter().for_each(|line| say(format_args!("  pulled by  {line}"))),
             Err(error) => complain(format_args!("warning: cannot read the audit log: {error:#}")),
         }
-        plan.incomplete.iter().for_each(|reason| complain(format_args!("warning: {reason}")));
+        plan.incomplete.iter().chain(&plan.warnings).for_each(|reason| complain(format_args!("warning: {reason}")));
         say("A block cannot stop");
+        plan.pods_not_stopped.iter().for_each(|reason| say(format_args!("  - new pods, because {reason}")));
         plan.gaps.iter().for_each(|gap| say(format_args!("  - {gap}")));
     }
 
@@ -175,9 +244,9 @@ impl BlockCommand {
                 self.node.get(&format!("/api/v1/audit?action=read&{}", query.join("&"))).await?;
             is_cut |= found.is_cut;
             unreachable.extend(found.unreachable);
-            for record in
-                found.records.into_iter().filter(|record| record.status < 400 && record.path.contains("/manifests/"))
-            {
+            let is_pull =
+                |record: &AuditRecord<'_>| record.path.contains("/manifests/") || !record.manifests.is_empty();
+            for record in found.records.into_iter().filter(|record| record.status < 400 && is_pull(record)) {
                 times.entry(record.who.into_owned()).or_default().push(record.time.into_owned());
             }
         }
@@ -194,13 +263,19 @@ impl BlockCommand {
     }
 }
 
+fn version_line(PlannedVersion { digest, since, current, blocked }: &PlannedVersion) -> String {
+    let date = since.as_ref().map_or("date unknown".to_owned(), |time| format!("{:.16} UTC", time.replace('T', " ")));
+    let (current, fate) = (if *current { ", current" } else { "" }, if *blocked { "" } else { ", stays available" });
+    format!("  version    {:.19}…  {date}{current}{fate}", digest.to_string())
+}
+
 impl Unblock {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(self.unblock()).map(|()| ExitCode::SUCCESS)
     }
 
     async fn unblock(&self) -> anyhow::Result<()> {
-        let (asked, texts) = (bare(&self.image), texts(&self.node, Some("block"), None).await?);
+        let (asked, texts) = (without_scheme(bare(&self.image)), texts(&self.node, Some("block"), None).await?);
         let full = one_image(asked).map(|image| image.to_string()).unwrap_or_default();
         let digest = lone_digest(asked);
         let is_named = |block: &Block| {

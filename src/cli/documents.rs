@@ -10,7 +10,7 @@ use super::api::{self, Node};
 use super::confirm;
 use super::input;
 use super::output::{complain, say, table};
-use super::stopped::{decides_on_pods, show_stopped};
+use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
 use crate::documents::join;
 
@@ -87,6 +87,10 @@ pub(super) struct Delete {
     #[arg(value_name = "KIND/NAME", value_parser = document)]
     document: DocumentName,
 
+    /// Do not ask, even if images that are in use could not start again
+    #[arg(long)]
+    yes: bool,
+
     #[command(flatten)]
     node: Node,
 }
@@ -158,7 +162,9 @@ impl Rollback {
             // If there was no such version, the request below says so.
             let text =
                 text_at(&self.node, &self.document, self.to).await.ok().filter(|_| decides_on_pods(&self.document));
-            if show_stopped(&self.node, Vec::from_iter(text)).await && !self.yes {
+            if show_stopped(&self.node, Vec::from_iter(text.map(|text| (self.document.clone(), text)))).await
+                && !self.yes
+            {
                 ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
             }
             change(&self.node, Method::POST, &path, fill).await
@@ -168,7 +174,14 @@ impl Rollback {
 
 impl Delete {
     fn run(self) -> anyhow::Result<()> {
-        api::run(change(&self.node, Method::DELETE, &format!("/api/v1/documents/{}", self.document), |request| request))
+        api::run(async {
+            let is_signer = self.document.kind() == "signer";
+            let policies = if is_signer { texts(&self.node, Some("policy"), None).await? } else { Vec::new() };
+            if show_stopped_without(&self.node, &self.document, &policies).await && !self.yes {
+                ensure!(confirm::ask("Delete it?", false).await? != Some(false), "Nothing was changed");
+            }
+            change(&self.node, Method::DELETE, &format!("/api/v1/documents/{}", self.document), |request| request).await
+        })
     }
 }
 

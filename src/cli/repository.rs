@@ -9,8 +9,11 @@ use flotilla_raft::RepositoryName;
 use reqwest::Method;
 
 use super::api::{self, Query};
+use super::documents::texts;
+use super::output::complain;
 use super::output::table;
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
+use crate::documents::signer::Signer;
 use crate::values::name;
 
 /// List repositories with their sizes, and delete them
@@ -67,6 +70,15 @@ impl RepositoryCommand {
 impl Delete {
     async fn run(self) -> anyhow::Result<()> {
         let name = &self.repository;
+        // Whoever may delete a repository need not be allowed to read the signers.
+        for text in texts(&self.query.node, Some("signer"), None).await.unwrap_or_default() {
+            if let Some(signer) = Signer::parse(&text).ok().filter(|signer| signer.repository.as_ref() == Some(name)) {
+                complain(format_args!(
+                    "warning: {name} holds the signatures of signer/{}, which would no longer count",
+                    signer.name
+                ));
+            }
+        }
         ensure!(self.yes || is_confirmed(name)?, "Nothing was deleted");
         // With slashes, some names would be those of other routes.
         let path = format!("/api/v1/repositories/{}", name.as_str().replace('/', "%2F"));

@@ -96,8 +96,10 @@ fn text(found: &RunningImages) -> String {
     let mut table = table(["image", "pods", "source", "stored", "pulled here", "admitted", ""]);
     for one in &found.images {
         let answers = [one.missing.is_none(), one.pulled_here, one.refusal.is_none()].map(word);
+        let notes =
+            Vec::from_iter(one.alarm().into_iter().chain(Some(one.obstacles()).filter(|text| !text.is_empty())));
         table.add_row(
-            [&*one.image, &one.pods.to_string(), one.origin()].into_iter().chain(answers).chain([&*one.obstacles()]),
+            [&*one.image, &one.pods.to_string(), one.origin()].into_iter().chain(answers).chain([&*notes.join("; ")]),
         );
     }
     let can_fetch = found.images.iter().any(|one| one.can_be_fetched() && one.missing.is_some());

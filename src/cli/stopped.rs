@@ -1,12 +1,12 @@
 //! Shows which running images a change of documents would stop.
 
 use flotilla_raft::DocumentName;
-use reqwest::{Method, RequestBuilder};
+use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::api::{self, Node};
 use super::output::complain;
 use crate::api::running::StoppedImages;
-use crate::documents::join;
+use crate::documents::{join, parse_stored};
 use crate::running::StoppedImage;
 
 /// Whether a change of this document can stop an image.
@@ -14,16 +14,43 @@ pub(super) fn decides_on_pods(name: &DocumentName) -> bool {
     matches!(name.kind(), "policy" | "signer" | "block" | "settings")
 }
 
-/// Prints the images in use that could not start again. Returns whether there are any, or may be.
-pub(super) async fn show_stopped(node: &Node, changed: Vec<String>) -> bool {
-    if changed.is_empty() {
-        return false;
+/// Prints the images in use that could not start again if these documents were applied. Returns whether there are any, or
+/// may be.
+pub(super) async fn show_stopped(node: &Node, changed: Vec<(DocumentName, String)>) -> bool {
+    let is_rule = changed.iter().any(|(name, _)| name.kind() != "settings");
+    let texts = changed.iter().map(|(_, text)| text.clone());
+    !changed.is_empty() && show_preview(node, is_rule, |request| request.body(join(texts))).await
+}
+
+/// The same if a document were deleted. Also names the policies that need a signer.
+pub(super) async fn show_stopped_without(node: &Node, name: &DocumentName, policies: &[String]) -> bool {
+    let mut is_needed = false;
+    for policy in policies.iter().filter_map(|text| parse_stored(text).ok()).flatten() {
+        if policy.needs_signer(name.name()) {
+            complain(format_args!(
+                "warning: {} names this signer, whose signatures would no longer count",
+                policy.name
+            ));
+            is_needed = true;
+        }
     }
+    // Lifting a block stops nothing.
+    let may_stop = decides_on_pods(name) && name.kind() != "block";
+    let fill = |request: RequestBuilder| request.query(&[("delete", name.as_str())]);
+    (may_stop && show_preview(node, name.kind() != "settings", fill).await) || is_needed
+}
+
+/// `is_rule`: the change is about which images may run, so that silence would be taken for "nothing stops".
+async fn show_preview(node: &Node, is_rule: bool, fill: impl FnOnce(RequestBuilder) -> RequestBuilder) -> bool {
     let found = async {
-        let fill = |request: RequestBuilder| request.timeout(api::PATIENCE).body(join(changed));
+        let fill = |request: RequestBuilder| fill(request.timeout(api::PATIENCE));
         let answer = node.open(Method::POST, "/api/v1/running/preview", fill).await?;
         match answer.status() {
-            // The node knows no Kubernetes cluster, or the next request will get the same refusal.
+            StatusCode::NOT_FOUND if is_rule => {
+                complain("note: running images were not checked, because the node knows no Kubernetes cluster");
+                Ok(Vec::new())
+            }
+            // The next request will get the same refusal.
             status if status.is_client_error() => anyhow::Ok(Vec::new()),
             _ => Ok(api::accepted(answer).await?.json::<StoppedImages>().await?.stopped),
         }

@@ -10,6 +10,7 @@ use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tag, Tasks,
 use flotilla_storage::{BlobStore, Digest, StorageError, data_dir, durable_file};
 
 use crate::blocking::blocking;
+use crate::image::{Gap, ImageGraph};
 use crate::node_id;
 
 const FILE: &str = "next-start";
@@ -262,25 +263,11 @@ fn lacks(
     image: Digest,
     missing: &HashSet<Digest>,
 ) -> Result<Option<Digest>, StorageError> {
-    let (mut manifests, mut seen) = (vec![image], HashSet::new());
-    while let Some(digest) = manifests.pop() {
-        if !seen.insert(digest) {
-            continue;
-        }
-        if missing.contains(&digest) {
-            return Ok(Some(digest));
-        }
-        let Some(record) = registry.manifest(repository, &digest)? else {
-            // An index may name manifests that were deleted, but a tag may not.
-            if digest == image {
-                return Ok(Some(digest));
-            }
-            continue;
-        };
-        if let Some(blob) = record.blobs.iter().chain(&record.either).find(|blob| missing.contains(*blob)) {
-            return Ok(Some(*blob));
-        }
-        manifests.extend(record.manifests);
+    let images = ImageGraph::new(registry, repository);
+    let parts = images.parts(images.digests(image)?)?;
+    // An index may name manifests that were deleted, but a tag may not.
+    if parts.gaps.contains(&Gap::Manifest(image)) {
+        return Ok(Some(image));
     }
-    Ok(None)
+    Ok(parts.held.into_iter().find(|part| missing.contains(part)))
 }

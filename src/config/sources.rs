@@ -23,7 +23,7 @@ const OTHER_VARIABLES: [&str; 6] =
     ["FLOTILLA_CONFIG", "FLOTILLA_URL", "FLOTILLA_USER", "FLOTILLA_CA", "FLOTILLA_BIN", "FLOTILLA_KEEP"];
 
 /// Settings with several values: lists in the file, separated by commas elsewhere.
-const LISTS: [&str; 4] = ["peers", "cors_origins", "trusted_proxies", "tls.names"];
+const LISTS: [&str; 5] = ["peers", "cors_origins", "trusted_proxies", "tls.names", "admission.callers"];
 
 /// The settings that are true or false.
 const BOOLEANS: [&str; 2] = ["audit.stdout", "tls.enabled"];

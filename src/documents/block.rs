@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use flotilla_raft::Tag;
+use flotilla_raft::{RepositoryName, Tag, level};
 use flotilla_storage::{Algorithm, Digest};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -36,6 +36,9 @@ pub(crate) struct Block {
     pub(crate) reason: String,
     #[serde(deserialize_with = "or_empty")]
     pub(crate) digests: Vec<Digest>,
+    /// Whether the upstream has not said what the tag names, so that there may be further digests.
+    #[serde(default)]
+    unresolved: Option<bool>,
 }
 
 impl Block {
@@ -68,6 +71,27 @@ impl Block {
         Ok(block)
     }
 
+    /// Whether it stops its tag whatever that names.
+    pub(crate) fn stops_any_digest(&self) -> bool {
+        self.digests.is_empty() || self.unresolved == Some(true)
+    }
+
+    /// The level of the state from which on all nodes understand it.
+    pub(super) fn level(&self) -> u32 {
+        if self.unresolved.is_some() { level::UNRESOLVED_BLOCKS } else { level::BLOCKS }
+    }
+
+    /// Adds to the text of a block that it stops its tag whatever that names, if `is_so`.
+    pub(crate) fn with_unresolved(text: String, is_so: bool) -> String {
+        if is_so { text + "unresolved: true\n" } else { text }
+    }
+
+    /// The text of this block under another name.
+    pub(crate) fn renamed(&self, name: &str) -> String {
+        let text = Self::write_as(name, &self.image, &self.reason, &self.digests.iter().copied().collect());
+        Self::with_unresolved(text, self.unresolved == Some(true))
+    }
+
     /// Why it probably does not block what it names.
     pub(super) fn flaw(&self) -> Option<String> {
         let meant = misread_digest(bare(&self.image))?;
@@ -88,11 +112,12 @@ impl Block {
     /// The text of this block with further digests; `None` if it has them all.
     pub(crate) fn widened(&self, more: &[Digest]) -> Option<String> {
         let digests: BTreeSet<_> = self.digests.iter().chain(more).copied().collect();
-        (digests.len() > self.digests.len()).then(|| Self::write_as(&self.name, &self.image, &self.reason, &digests))
+        let text = Self::write_as(&self.name, &self.image, &self.reason, &digests);
+        (digests.len() > self.digests.len()).then(|| Self::with_unresolved(text, self.unresolved == Some(true)))
     }
 
     /// The text of a block with this name.
-    pub(crate) fn write_as(name: &str, image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
+    fn write_as(name: &str, image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
         let list = if digests.is_empty() { " []" } else { "" };
         let mut text =
             format!("kind: block\nname: {name}\nimage: {}\nreason: {}\ndigests:{list}\n", json!(image), json!(reason));
@@ -174,6 +199,8 @@ pub(crate) struct Blocks {
     by_digest: HashMap<Digest, Arc<Block>>,
     /// Those that name a tag with its registry, by the repository in that name.
     by_repository: HashMap<String, Vec<(ImageReference, Arc<Block>)>>,
+    /// Those that name a tag without a registry, by `REPOSITORY:TAG`.
+    by_short_name: HashMap<String, Arc<Block>>,
 }
 
 impl Blocks {
@@ -181,11 +208,13 @@ impl Blocks {
         let digests = all.iter().flat_map(|block| block.digests.iter().map(|digest| (*digest, block.clone())));
         let mut by_repository = HashMap::<_, Vec<_>>::new();
         for block in all.iter().filter(|block| has_registry(&block.image)) {
-            if let Ok(image @ ImageReference { digest: None, .. }) = one_image(&block.image) {
+            if let Ok(image @ ImageReference { tag: Some(_), .. }) = one_image(&block.image) {
                 by_repository.entry(image.repository.to_string()).or_default().push((image, block.clone()));
             }
         }
-        Self { by_digest: digests.collect(), by_repository, all }
+        let short = all.iter().filter(|block| !has_registry(&block.image));
+        let short = short.filter_map(|block| Some((bare(&block.image).split('@').next()?.to_owned(), block.clone())));
+        Self { by_digest: digests.collect(), by_repository, by_short_name: short.collect(), all }
     }
 
     pub(crate) fn of_digest(&self, digest: &Digest) -> Option<&Arc<Block>> {
@@ -199,7 +228,12 @@ impl Blocks {
         let is_named =
             |image: &ImageReference| image.tag.as_ref() == Some(tag) && (registry == "*" || image.registry == registry);
         let mut named = self.by_repository.get(repository)?.iter().filter(|(image, _)| is_named(image));
-        named.find(|(_, block)| !is_resolved || block.digests.is_empty()).map(|(_, block)| block)
+        named.find(|(_, block)| !is_resolved || block.stops_any_digest()).map(|(_, block)| block)
+    }
+
+    /// The block that names a tag of this registry without a host.
+    pub(crate) fn of_short_name(&self, repository: &RepositoryName, tag: &Tag) -> Option<&Arc<Block>> {
+        self.by_short_name.get(&format!("{repository}:{tag}"))
     }
 }
 
@@ -276,6 +310,17 @@ mod tests {
             blocks.of_name("docker.io/library/a", &tag.parse().unwrap(), is_resolved).is_some()
         };
         assert!(is_denied("1", false) && !is_denied("1", true) && !is_denied("2", false));
+    }
+
+    #[test]
+    fn an_unresolved_block_stops_its_tag_although_it_has_digests() {
+        let text = Block::write("docker.io/library/a:1", "x", &[Digest::of(Algorithm::Sha256, b"")].into());
+        let block = Block::parse(&Block::with_unresolved(text, true)).unwrap();
+        assert_eq!(block.level(), level::UNRESOLVED_BLOCKS);
+        let widened = Block::parse(&block.widened(&[Digest::of(Algorithm::Sha256, b"more")]).unwrap()).unwrap();
+        assert!(
+            Blocks::new(vec![widened.into()]).of_name("docker.io/library/a", &"1".parse().unwrap(), true).is_some()
+        );
     }
 
     #[test]

@@ -26,6 +26,14 @@ const TAG_DEFAULT: &str = "latest";
 /// The placeholder that Istio's webhook replaces with the image of its proxy.
 const AUTO: &str = "auto";
 
+/// What kubectl, skopeo and helm print before the name of an image.
+const SCHEMES: [&str; 3] = ["docker-pullable://", "docker://", "oci://"];
+
+/// The name of an image without the prefix of another tool. Pods and documents must not have one.
+pub(crate) fn without_scheme(text: &str) -> &str {
+    SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text)
+}
+
 /// A parsed reference. References to the same image in the same registry are equal, even if they are spelled
 /// differently.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +62,9 @@ impl ImageReference {
         }
         if text == AUTO {
             return Err(invalid("another webhook, such as Istio's, should have replaced it with an image"));
+        }
+        if let Some(scheme) = SCHEMES.iter().find(|scheme| text.starts_with(**scheme)) {
+            return Err(invalid(format_args!("leave out {scheme}")));
         }
         if text.len() > LENGTH_MAX {
             return Err(invalid(format_args!("it is longer than {LENGTH_MAX} bytes")));

@@ -33,7 +33,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use flotilla_raft::rules::{RuleSet, SpaceRules};
-use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentName};
+use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentName, level};
 use flotilla_storage::Digest;
 use serde::Deserialize;
 
@@ -60,9 +60,6 @@ pub(crate) const CHANGE_MAX: usize = 1 << 20;
 
 /// The longest duration in a document.
 const TIME_MAX: Duration = Duration::from_secs(3660 * 24 * 60 * 60);
-
-/// The level of the state from which on all nodes know blocks and signers. Earlier releases would ignore them.
-pub(crate) const BLOCKS_LEVEL: u32 = 5;
 
 /// The kind of a document, which is also the first part of its full name.
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -136,7 +133,7 @@ impl Document {
             })?;
         let at =
             |kind: &str, invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
-        let (mut space, mut level, mut references) = (None, 1, References::default());
+        let (mut space, mut level, mut references) = (None, level::FIRST, References::default());
         let mut blocked = Vec::new();
         let mut flaw = None;
         let (name, rules) = match kind {
@@ -151,19 +148,23 @@ impl Document {
             Kind::Policy => {
                 let policy = Policy::read(padded, 0, is_new).map_err(|invalid| at("policy", &invalid))?;
                 references.clients = policy.signers();
-                level = if references.clients.is_empty() { level } else { BLOCKS_LEVEL };
+                level = if references.clients.is_empty() { level } else { level::BLOCKS };
                 (format!("policy/{}", policy.name), None)
             }
             Kind::Block => {
                 let block = Block::parse(padded).map_err(|invalid| at("block", &invalid))?;
                 flaw = block.flaw();
-                (level, blocked) = (BLOCKS_LEVEL, block.digests);
+                (level, blocked) = (block.level(), block.digests);
                 (format!("block/{}", block.name), None)
             }
             Kind::Signer => {
                 let signer = Signer::parse(padded).map_err(|invalid| at("signer", &invalid))?;
                 references.define("signer", [&signer.name]);
-                level = BLOCKS_LEVEL;
+                references
+                    .repositories
+                    .extend(signer.repository.iter().map(|name| ("repository".into(), name.to_string())));
+                flaw = signer.key.flaw().map(|flaw| format!("key: {flaw}"));
+                level = if signer.key.is_ed25519() { level::ED25519_SIGNERS } else { level::BLOCKS };
                 (format!("signer/{}", signer.name), None)
             }
             Kind::Access => {
@@ -208,6 +209,11 @@ impl Document {
             space,
             blocked,
         })
+    }
+
+    /// Whether it is a policy that names this signer.
+    pub(crate) fn needs_signer(&self, name: &str) -> bool {
+        self.references.clients.iter().any(|(_, named)| named.strip_prefix("signer:") == Some(name))
     }
 
     /// Whether this is another text again, apart from empty lines and lines with comments.

@@ -1,12 +1,10 @@
 //! Looks at how the values of a document are spelled, which their parsed forms no longer show.
 
 use bytesize::ByteSize;
+use flotilla_raft::level;
 use serde_json::Value;
 
 use crate::values::{duration, size, syntax};
-
-/// The level of the state from which on all nodes read every spelling that this release reads.
-const TOLERANT: u32 = 5;
 
 /// The only fields that may be written without a value, as when all entries of a list are commented out. Any other would be read
 /// as absent, so that a requirement or a limit would be gone although the document still shows it.
@@ -72,7 +70,7 @@ impl Spelling {
         }
         // A list without entries.
         if place == field {
-            self.level = TOLERANT;
+            self.level = level::SPELLINGS;
         }
     }
 
@@ -90,7 +88,7 @@ impl Spelling {
             self.flaw.get_or_insert_with(|| format!("{place}: {text:?}: {reason}"));
         }
         if !is_usual {
-            self.level = TOLERANT;
+            self.level = level::SPELLINGS;
         }
     }
 }

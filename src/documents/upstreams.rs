@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{MissingContent, MissingContentRule};
+use flotilla_raft::{RepositoryName, level};
 use reqwest::Url;
 use serde::Deserialize;
 
@@ -93,9 +93,9 @@ impl Upstream {
     /// The lowest level of the state at which all nodes understand this entry.
     pub(super) fn level(&self) -> u32 {
         if self.login_url.is_some() {
-            return 5;
+            return level::LOGIN_URLS;
         }
-        if self.ca.is_some() || !self.min_age.is_zero() { 4 } else { 3 }
+        if self.ca.is_some() || !self.min_age.is_zero() { level::EVICTION } else { level::UPSTREAMS }
     }
 
     /// Its images under the names that they have here.
@@ -120,6 +120,12 @@ impl Upstream {
             None if self.registry() == DOCKER_HUB => DOCKER_HUB_URL.to_owned(),
             None => format!("https://{}", self.registry()),
         }
+    }
+
+    /// The host and port that requests go to. Only credentials for this one are used: whoever may change `url` must not get
+    /// those of another registry.
+    pub(crate) fn host(&self) -> String {
+        url::parse(&self.url()).map(|url| url.authority().to_owned()).unwrap_or_default()
     }
 
     /// The URL of its login server, if the settings name one. Its path does not matter.

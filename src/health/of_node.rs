@@ -60,6 +60,11 @@ fn audit(node: &Node) -> Option<Problem> {
 
 fn admission(node: &Node) -> Option<Problem> {
     node.config.admission.listen?;
+    if let Some(address) = node.admission.refused_caller() {
+        let message = format!("the only reviews come from {address}, and are refused, so `failurePolicy` decides");
+        let remedy = "If that is the API server, add the address to `admission.callers`";
+        return Some(Problem::new(ProblemKind::PodsUnchecked, &node.config.name, message, remedy));
+    }
     let message = format!("pods are not checked, so `failurePolicy` decides: {}", node.admission.unavailable()?);
     Some(Problem::new(
         ProblemKind::PodsUnchecked,

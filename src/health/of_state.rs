@@ -1,7 +1,7 @@
 //! Problems in the replicated state, which all nodes see alike.
 
 use bytesize::ByteSize;
-use flotilla_raft::{BLOCK_ROOM_LEVEL, BLOCKS_MAX, DOCUMENTS_MAX, WholeState as _};
+use flotilla_raft::{BLOCKS_MAX, DOCUMENTS_MAX, WholeState as _, level};
 use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
@@ -42,7 +42,7 @@ fn document_limits(others: usize, blocks: usize, level: u32) -> Vec<Problem> {
         (count > limit - limit / 10).then(|| Problem::new(ProblemKind::DocumentsNearlyFull, subject, message, remedy))
     };
     let delete = "Delete users, robots or policies that are no longer needed: `flotilla get` lists them";
-    if level < BLOCK_ROOM_LEVEL {
+    if level < level::BLOCK_ROOM {
         let remedy =
             format!("{delete}. Until the upgrade is complete, this limit can also keep you from blocking an image");
         return Vec::from_iter(check("documents", others + blocks, DOCUMENTS_MAX, &remedy));
@@ -79,8 +79,8 @@ mod tests {
         let subjects = |others, blocks, level| -> Vec<String> {
             document_limits(others, blocks, level).into_iter().map(|problem| problem.subject).collect()
         };
-        assert_eq!(subjects(500, 401, BLOCK_ROOM_LEVEL - 1), ["documents"]);
-        assert!(subjects(900, 900, BLOCK_ROOM_LEVEL).is_empty());
-        assert_eq!(subjects(901, 901, BLOCK_ROOM_LEVEL), ["documents", "blocks"]);
+        assert_eq!(subjects(500, 401, level::BLOCK_ROOM - 1), ["documents"]);
+        assert!(subjects(900, 900, level::BLOCK_ROOM).is_empty());
+        assert_eq!(subjects(901, 901, level::BLOCK_ROOM), ["documents", "blocks"]);
     }
 }

@@ -166,6 +166,7 @@ impl Guard {
                 repository: route.as_ref().ok().and_then(|route| route.repository().cloned()),
                 tags: Vec::new(),
                 also: Vec::new(),
+                manifests: Vec::new(),
                 quorum_lost_s: Some(self.consensus.quorum_lost_for().as_secs()).filter(|lost_s| *lost_s > 1),
                 digest: None,
                 revision: None,
@@ -452,6 +453,7 @@ pub(crate) async fn guard(
             audited.login = notes.login.or(audited.login.take());
             audited.client = notes.client.or(audited.client.take());
             audited.also.extend(notes.also);
+            audited.manifests = notes.manifests;
         });
     }
     record.answered(answer.status().as_u16(), answer.headers());

@@ -56,6 +56,8 @@ pub(crate) struct HandlerNotes {
     /// The tags that a transaction or rollback is for, as `REPOSITORY:TAG`, or the repository from which a blob is to be
     /// mounted.
     pub(crate) also: Vec<String>,
+    /// The manifests in a page of an export, abbreviated.
+    pub(crate) manifests: Vec<String>,
 }
 
 /// The kind of a request. It never contains names that clients choose, because their number is unlimited.
@@ -202,6 +204,7 @@ pub(super) struct Audited {
     pub(super) repository: Option<RepositoryName>,
     pub(super) tags: Vec<String>,
     pub(super) also: Vec<String>,
+    pub(super) manifests: Vec<String>,
     pub(super) quorum_lost_s: Option<u64>,
     pub(super) digest: Option<HeaderValue>,
     pub(super) revision: Option<HeaderValue>,
@@ -281,6 +284,7 @@ impl Drop for Record {
                 tags: audited.tags.as_slice().into(),
                 also: audited.also.as_slice().into(),
                 digest: beginning(&audited.digest).map(Into::into),
+                manifests: audited.manifests.as_slice().into(),
                 allowed_by: audited.reason.filter(|_| !is_refused).and_then(Reason::name),
                 status: self.status,
                 received_bytes: received,

@@ -12,6 +12,9 @@ use super::FAILURE_LIFETIME;
 /// How long a result counts as recent after it has arrived.
 const RECENT_FOR: Duration = Duration::from_secs(10);
 
+/// From how long on a question is too expensive to be asked again for each command.
+const EXPENSIVE: Duration = Duration::from_secs(1);
+
 /// Which results a caller accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Age {
@@ -19,6 +22,15 @@ pub(crate) enum Age {
     Recent,
     /// Only one for which the API server is asked after the call.
     New,
+    /// A new one where that is cheap, so that a command sees the pod that was created just before it. Otherwise a recent one.
+    NewIfCheap,
+}
+
+impl Age {
+    /// Whether a caller that came at `called` takes the result of an attempt, as long as that is recent.
+    fn accepts(self, called: Instant, began: Instant, ended: Instant) -> bool {
+        began >= called || self == Self::Recent || (self == Self::NewIfCheap && ended - began >= EXPENSIVE)
+    }
 }
 
 /// The last result, or the one that is on its way. The question is never asked twice at the same time.
@@ -46,18 +58,19 @@ impl<T: Send + Sync + 'static> Recent<T> {
     where
         F: Future<Output = anyhow::Result<T>> + Send + 'static,
     {
-        let not_before = (age == Age::New).then(Instant::now);
+        let called = Instant::now();
         loop {
-            let (began, mut outcome) = self.join_or_begin(not_before, &ask);
+            let (began, mut outcome) = self.join_or_begin(age, called, &ask);
             let ended = outcome.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
-            let value = ended.context("the request was aborted")?.0.map_err(|reason| anyhow!(reason))?;
-            if Some(began) >= not_before {
+            let (value, ended) = ended.context("the request was aborted")?;
+            let value = value.map_err(|reason| anyhow!(reason))?;
+            if age.accepts(called, began, ended) {
                 return Ok(value);
             }
         }
     }
 
-    fn join_or_begin<F>(&self, not_before: Option<Instant>, ask: impl Fn() -> F) -> (Instant, Awaited<T>)
+    fn join_or_begin<F>(&self, age: Age, called: Instant, ask: impl Fn() -> F) -> (Instant, Awaited<T>)
     where
         F: Future<Output = anyhow::Result<T>> + Send + 'static,
     {
@@ -67,7 +80,7 @@ impl<T: Send + Sync + 'static> Recent<T> {
             let counts = match &*outcome.borrow() {
                 None => is_running,
                 Some((Err(_), ended)) => ended.elapsed() < FAILURE_LIFETIME,
-                Some((Ok(_), ended)) => ended.elapsed() < RECENT_FOR && Some(*began) >= not_before,
+                Some((Ok(_), ended)) => ended.elapsed() < RECENT_FOR && age.accepts(called, *began, *ended),
             };
             if counts {
                 return (*began, outcome.clone());
@@ -103,6 +116,13 @@ mod tests {
         assert_eq!(numbers, [1, 2, 1, 2]);
         assert_eq!(get(&recent, &attempts, Age::Recent).await, 2);
         assert_eq!(get(&recent, &attempts, Age::New).await, 3);
+    }
+
+    #[test]
+    fn a_command_only_takes_an_earlier_result_that_was_expensive() {
+        let (began, takes) =
+            (Instant::now(), |began, took| Age::NewIfCheap.accepts(began + 2 * EXPENSIVE, began, began + took));
+        assert!(takes(began, EXPENSIVE) && !takes(began, EXPENSIVE / 2));
     }
 
     #[tokio::test]

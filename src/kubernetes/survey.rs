@@ -12,11 +12,19 @@ use super::{Age, Kubernetes};
 /// The most different images in a survey.
 const IMAGES_MAX: usize = 100_000;
 
+/// The most pods that are named for each manifest of an image, and the most operators for an image.
+const NAMES_MAX: usize = 10;
+
+/// The controllers of Kubernetes itself. They accept that a webhook changes the image of a pod.
+const BUILT_IN: [&str; 6] = ["ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job", "Node"];
+
 /// The state of a cluster.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Survey {
     /// By their names, as workloads write them.
     pub(crate) images: BTreeMap<String, Usage>,
+    /// The same for ephemeral containers, which never start again.
+    pub(crate) debuggers: BTreeMap<String, Usage>,
     /// The registries whose images the chart's `node-setup` has machines pull from this one.
     pub(crate) mirrored: BTreeSet<String>,
     /// Whether it keeps them from asking those registries instead.
@@ -37,6 +45,39 @@ pub(crate) struct Usage {
     pub(crate) workloads: BTreeSet<String>,
     /// The manifests that its pods run.
     pub(crate) digests: BTreeSet<Digest>,
+    /// Those among them that a machine got for the tag, because the pod names no digest.
+    pub(crate) resolved: BTreeSet<Digest>,
+    /// The owners of its pods that are not part of Kubernetes, such as `Cluster shop/db`.
+    pub(crate) operators: BTreeSet<String>,
+    /// How many pods run each manifest, and the first of them as `NAMESPACE/NAME`. `None` for those without one yet.
+    by_digest: BTreeMap<Option<Digest>, (u64, Vec<String>)>,
+}
+
+impl Usage {
+    /// Some pods that run the wanted manifests, as `NAMESPACE/NAME`.
+    pub(crate) fn pod_names(&self, is_wanted: impl Fn(Option<Digest>) -> bool) -> Vec<String> {
+        let wanted = self.by_digest.iter().filter(|(digest, _)| is_wanted(**digest));
+        wanted.flat_map(|(_, (_, names))| names.clone()).collect()
+    }
+
+    /// How many pods run a manifest.
+    pub(crate) fn pods_with(&self, digest: Digest) -> u64 {
+        self.by_digest.get(&Some(digest)).map_or(0, |(count, _)| *count)
+    }
+
+    fn add_pod(&mut self, pod: &Value, digest: Option<Digest>) {
+        let (count, names) = self.by_digest.entry(digest).or_default();
+        *count += 1;
+        names.extend((names.len() < NAMES_MAX).then(|| name_of(pod)));
+        let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
+        *self.pods.entry(namespace.to_owned()).or_default() += 1;
+        for owner in items(&pod["metadata"]["ownerReferences"]).filter(|owner| owner["controller"] == true) {
+            let [kind, name] = ["kind", "name"].map(|field| owner[field].as_str().unwrap_or_default());
+            if !BUILT_IN.contains(&kind) && self.operators.len() < NAMES_MAX {
+                self.operators.insert(format!("{kind} {namespace}/{name}"));
+            }
+        }
+    }
 }
 
 /// Which pods the validating webhook sees.
@@ -86,7 +127,7 @@ impl Kubernetes {
     /// # Errors
     /// The API server does not answer, or refuses.
     pub(crate) async fn platforms(&self) -> anyhow::Result<Vec<String>> {
-        Ok(self.platforms.get(Age::Recent, || self.clone().list_platforms()).await?.to_vec())
+        Ok(self.platforms.get(Age::NewIfCheap, || self.clone().list_platforms()).await?.to_vec())
     }
 
     async fn list_platforms(self) -> anyhow::Result<Vec<String>> {
@@ -151,10 +192,26 @@ impl Survey {
             };
             let usage = self.images.entry(name.to_owned()).or_default();
             usage.digests.extend(running.into_iter().chain(pinned));
-            *usage.pods.entry(namespace.to_owned()).or_default() += u64::from(kind == "Pod" && counted.insert(name));
+            usage.resolved.extend(running.filter(|_| !text.contains('@')));
+            usage.pods.entry(namespace.to_owned()).or_default();
             if kind != "Pod" {
                 usage.workloads.insert(format!("{kind} {}", name_of(object)));
+            } else if counted.insert(name) {
+                usage.add_pod(object, running.or(pinned));
             }
+        }
+        for container in items(&spec["ephemeralContainers"]).filter(|_| kind == "Pod") {
+            let status = status_of(object, &container["name"]);
+            let has_ended = status.is_some_and(|status| status["state"]["terminated"].is_object());
+            let Some(text) = container["image"].as_str().filter(|_| !has_ended && self.debuggers.len() < IMAGES_MAX)
+            else {
+                continue;
+            };
+            let (usage, running) =
+                (self.debuggers.entry(text.to_owned()).or_default(), digest_of(object, &container["name"]));
+            usage.digests.extend(running);
+            usage.resolved.extend(running.filter(|_| !text.contains('@')));
+            usage.add_pod(object, running);
         }
     }
 
@@ -194,7 +251,10 @@ fn name_of(object: &Value) -> String {
 
 /// The manifest that a container of a pod runs, once it has been pulled.
 fn digest_of(pod: &Value, container: &Value) -> Option<Digest> {
-    let mut all =
-        ["containerStatuses", "initContainerStatuses"].into_iter().flat_map(|list| items(&pod["status"][list]));
-    all.find(|status| status["name"] == *container)?["imageID"].as_str()?.split_once('@')?.1.parse().ok()
+    status_of(pod, container)?["imageID"].as_str()?.split_once('@')?.1.parse().ok()
+}
+
+fn status_of<'a>(pod: &'a Value, container: &Value) -> Option<&'a Value> {
+    let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
+    lists.into_iter().flat_map(|list| items(&pod["status"][list])).find(|status| status["name"] == *container)
 }

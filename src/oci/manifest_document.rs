@@ -77,11 +77,6 @@ pub(crate) struct ManifestDocument {
 /// Why a document is refused. Shown after «the manifest is not valid:».
 type Reason = String;
 
-/// Whether a manifest of this type may be an index of others. Unknown types may be.
-pub(crate) fn is_index(media_type: &str) -> bool {
-    ![OCI_MANIFEST, DOCKER_MANIFEST].contains(&media_type)
-}
-
 impl ManifestDocument {
     /// Parses a document that was pushed with this `Content-Type`, if any.
     ///

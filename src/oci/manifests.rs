@@ -6,8 +6,8 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
-use flotilla_raft::command::{INLINE_BODY_MAX, PARTIAL_RESTORE_LEVEL};
-use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag};
+use flotilla_raft::command::INLINE_BODY_MAX;
+use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag, level};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -16,7 +16,7 @@ use super::extract::Reference;
 use super::manifest_document::ManifestDocument;
 use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
-use super::{condition, past};
+use super::{blocked, condition, past};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -71,7 +71,9 @@ pub(crate) async fn get(
             (digest, record)
         }
     };
-    oci.check_not_blocked(&digest)?;
+    if oci.is_blocked(&digest)? {
+        Box::pin(blocked::check(oci, request, repository, digest)).await?;
+    }
     oci.pulls.note(repository.name(), &digest);
     let content =
         Content { digest, size: record.size, inline: record.inline, media_type: &record.media_type, hot: true };
@@ -144,6 +146,7 @@ pub(crate) async fn put(
 
     let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
     let subject = put.subject;
+    let warning = blocked::warning(oci, &digest, &put.manifests)?;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
     let Restore { is_fetched, is_partial } = Restore::of(request)?.unwrap_or_default();
     let stored = propose(oci, put, &bytes, |put| command(oci, put, is_fetched, is_partial)).await?;
@@ -157,6 +160,9 @@ pub(crate) async fn put(
     answer.insert_header((FLOTILLA_REVISION, decimal(stored.revision)));
     if let Some(subject) = subject {
         answer.insert_header((OCI_SUBJECT, checked(subject)));
+    }
+    if let Some(warning) = warning {
+        answer.insert_header((header::WARNING, warning));
     }
     if matches!(reference, Reference::Digest(_)) {
         tags.iter().for_each(|tag| {
@@ -200,32 +206,20 @@ pub(crate) async fn bytes(oci: &Oci, digest: &Digest, record: &ManifestRecord) -
 /// # Errors
 /// 404 if it is no longer kept, and those of a push.
 pub(crate) async fn restore(oci: &Oci, repository: &Repository, digest: &Digest) -> Result<(), HttpError> {
-    let mut missing = vec![*digest];
-    while let Some(digest) = missing.last().copied() {
-        if repository.manifest(&digest)?.is_some() {
-            missing.pop();
-            continue;
-        }
-        let Some(record) = repository.former_manifest(&digest)?.map(|former| former.record) else {
-            return Err(unknown(oci, digest));
-        };
-        let before = missing.len();
-        for child in &record.manifests {
-            let is_former = repository.manifest(child)?.is_none() && repository.former_manifest(child)?.is_some();
-            missing.extend(is_former.then_some(*child));
-        }
-        if missing.len() > before {
-            continue;
-        }
+    if repository.manifest(digest)?.is_some() {
+        return Ok(());
+    }
+    let (read, image) = (repository.clone(), *digest);
+    let deleted = blocking_http(move || read.images().deleted_parts(image)).await?;
+    if deleted.is_empty() && repository.manifest(digest)?.is_none() {
+        return Err(unknown(oci, digest));
+    }
+    for (digest, record) in deleted {
         let bytes = bytes(oci, &digest, &record).await?;
         store(oci, repository.name(), None, digest, Some(record.media_type), bytes, Origin::History).await?;
-        missing.pop();
     }
     Ok(())
 }
-
-/// The level of the state from which on it is recorded that manifests came from another registry.
-pub(crate) const FETCHED_LEVEL: u32 = 4;
 
 /// How long to wait until this node has applied a manifest that it stored.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
@@ -319,9 +313,9 @@ fn invalid(reason: impl std::fmt::Display) -> HttpError {
 /// The command for a manifest. At a level that cannot record where it came from, or that it is partial, it counts as pushed.
 fn command(oci: &Oci, put: Box<ManifestPut>, is_fetched: bool, is_partial: bool) -> Command {
     let level = oci.consensus.level();
-    if is_partial && level >= PARTIAL_RESTORE_LEVEL {
+    if is_partial && level >= level::PARTIAL_RESTORE {
         Command::RestorePartialManifest { put, is_fetched }
-    } else if is_fetched && level >= FETCHED_LEVEL {
+    } else if is_fetched && level >= level::EVICTION {
         Command::FetchManifest(put)
     } else {
         Command::PutManifest(put)

@@ -1,13 +1,13 @@
 //! The OCI Distribution API and nothing else.
 
 mod blobs;
+mod blocked;
 pub(crate) mod condition;
 pub(crate) mod content;
 pub(crate) mod extract;
 pub(crate) mod manifest_document;
 pub(crate) mod manifests;
 pub(crate) mod past;
-pub(crate) mod platform;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;
 mod referrers;
@@ -92,7 +92,15 @@ impl Oci {
     /// # Errors
     /// 429 if other requests hold it for too long.
     pub(crate) async fn memory_to_read(&self, size: usize) -> Result<Share, HttpError> {
-        self.documents.wait(size.saturating_mul(EXAMINE_MEMORY)).await
+        self.memory_for(size.saturating_mul(EXAMINE_MEMORY)).await
+    }
+
+    /// Reserves this many bytes of the memory for parsing documents.
+    ///
+    /// # Errors
+    /// 429 if other requests hold it for too long.
+    pub(crate) async fn memory_for(&self, bytes: usize) -> Result<Share, HttpError> {
+        self.documents.wait(bytes).await
     }
 
     /// The bytes of a manifest or a small blob that is stored as a file.

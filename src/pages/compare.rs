@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::{HttpRequest, HttpResponse};
 use bytesize::ByteSize;
+use flotilla_storage::Digest;
 use maud::{Markup, html};
-use serde_json::json;
 
 use super::container::{LINES_MAX, lines};
-use super::image::{Image, platform, size_of, text, unknown};
+use super::image::{Image, platform, unknown};
 use super::{Live, Page, address, limited, short};
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
-use crate::http::view::Repository;
+use crate::http::view::{Repository, View};
+use crate::image::Platform;
 use crate::node::Node;
 use crate::oci::extract::encoded;
 
@@ -25,8 +26,9 @@ pub(super) async fn show(
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
     let freshness = node.catch_up().await?;
+    let view = View::of(request)?;
     let read = async |reference: &str| {
-        let image = Image::read(node, &repository, reference).await?;
+        let image = Image::read(node, &view, &repository, reference).await?;
         image.ok_or_else(|| freshness.missing(unknown(reference)))
     };
     let images = [read(one).await?, read(other).await?];
@@ -75,15 +77,15 @@ pub(super) async fn show(
 
 /// The digest of the image for each platform.
 fn by_platform(image: &Image) -> BTreeMap<String, String> {
-    let own = platform(&json!({ "platform": image.config })).map(|name| (name, image.digest.to_string()));
-    image.platforms().map(|(child, name)| (name, text(child, "digest").to_owned())).chain(own).collect()
+    let own = platform(Platform::of(&image.config).as_ref()).map(|name| (name, image.digest.to_string()));
+    image.platforms().map(|(child, name)| (name, child.digest.to_string())).chain(own).collect()
 }
 
 fn differences(names: [&str; 2], images: &[Image; 2], platform: &str) -> Markup {
     let of_platform = html! { @if !platform.is_empty() { " of " (platform) } };
     html! {
         h2 { "Layers" (of_platform) }
-        @if images.iter().any(|image| image.manifest.is_null()) { p { "A manifest is too large to be compared." } }
+        @if images.iter().any(|image| image.document.is_null()) { p { "They cannot be compared: a manifest is too large or blocked." } }
         @else { (layers(names, images)) }
         h2 { "Settings" (of_platform) }
         @if images.iter().any(Image::lacks_config) { p { "They cannot be compared: a configuration is too large or missing." } }
@@ -92,13 +94,11 @@ fn differences(names: [&str; 2], images: &[Image; 2], platform: &str) -> Markup 
 }
 
 fn layers(names: [&str; 2], images: &[Image; 2]) -> Markup {
-    let digests = |image: &Image| -> BTreeSet<String> {
-        image.layers().map(|(layer, _)| text(layer, "digest").to_owned()).collect()
-    };
+    let digests = |image: &Image| -> BTreeSet<Digest> { image.layers().map(|(layer, _)| layer.digest).collect() };
     let [one, other] = [digests(&images[0]), digests(&images[1])];
     let (mut count, mut bytes) = (0, 0);
-    for (layer, _) in images[0].layers().filter(|(layer, _)| other.contains(text(layer, "digest"))) {
-        (count, bytes) = (count + 1, bytes + size_of(layer));
+    for (layer, _) in images[0].layers().filter(|(layer, _)| other.contains(&layer.digest)) {
+        (count, bytes) = (count + 1, layer.size.saturating_add(bytes));
     }
     let own = [(names[0], &images[0], &other), (names[1], &images[1], &one)];
     html! {
@@ -106,11 +106,11 @@ fn layers(names: [&str; 2], images: &[Image; 2]) -> Markup {
         @if one != other { div.scroll { table {
             thead { tr { th { "Only in" } th.number { "Size" } th { "Created by" } th.minor { "Digest" } } }
             tbody { @for (name, image, others) in own {
-                @for (layer, command) in image.layers().filter(|(layer, _)| !others.contains(text(layer, "digest"))) { tr {
+                @for (layer, command) in image.layers().filter(|(layer, _)| !others.contains(&layer.digest)) { tr {
                     td { (name) }
-                    td.number { (ByteSize(size_of(layer))) }
+                    td.number { (ByteSize(layer.size)) }
                     td.command { code { (limited(command)) } }
-                    td.minor { (short(text(layer, "digest"))) }
+                    td.minor { (short(&layer.digest.to_string())) }
                 } }
             } }
         } } }

@@ -11,15 +11,16 @@ use flotilla_raft::{Tag, TagVersion};
 use flotilla_storage::{Digest, StorageError};
 use futures::TryStreamExt as _;
 use maud::{Markup, html};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::{Live, Page, address, ago, by, container, host, is_plain, limited, public_url, rules, short};
+use super::{Live, Page, address, ago, by, capitalized, container, host, is_plain, limited, public_url, rules, short};
 use crate::access::Client;
 use crate::admission::Admission;
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::client;
-use crate::http::view::Repository;
+use crate::http::view::{Repository, View};
+use crate::image::{Companion, Descriptor, Manifest, Platform};
 use crate::node::Node;
 
 /// The largest manifest or configuration that is shown, in bytes.
@@ -43,9 +44,12 @@ const TITLE: &str = "org.opencontainers.image.title";
 /// The media type of a statement about how an image was built (in-toto).
 const ATTESTATION: &str = "application/vnd.in-toto+json";
 
-/// How the tags end with which cosign attaches something to a digest, if the registry is not asked for referrers.
-const COSIGN_TAGS: [(&str, &str); 3] =
-    [("sig", "Signature by cosign"), ("att", "Attestation by cosign"), ("sbom", "SBOM by cosign")];
+/// What cosign attaches under a tag, if the registry is not asked for referrers.
+const COSIGN_TAGS: [(Companion, &str); 3] = [
+    (Companion::Signatures, "Signature by cosign"),
+    (Companion::Attestations, "Attestation by cosign"),
+    (Companion::Sbom, "SBOM by cosign"),
+];
 
 /// How many statements of an attestation are shown.
 const STATEMENTS_MAX: usize = 5;
@@ -76,16 +80,14 @@ pub(super) enum Artifact {
 }
 
 impl Artifact {
-    fn of(manifest: &Value) -> Self {
-        let layers = list(&manifest["layers"]);
+    fn of(manifest: &Manifest) -> Self {
+        let layers = &manifest.layers;
         // As in attestations and the signatures of cosign.
-        let has_no_files =
-            || !layers.is_empty() && layers.iter().all(|layer| !text(layer, "mediaType").contains("tar"));
-        match text(&manifest["config"], "mediaType") {
+        let has_no_files = || !layers.is_empty() && layers.iter().all(|layer| !layer.media_type.contains("tar"));
+        match manifest.config.as_ref().map_or("", |config| &config.media_type) {
             HELM_CHART => Self::Chart,
-            kind if !text(manifest, "artifactType").is_empty() || kind == EMPTY || has_no_files() => {
-                let is_named = |layer: &Value| !text(&layer["annotations"], TITLE).is_empty();
-                if layers.iter().any(is_named) { Self::Files } else { Self::Other }
+            kind if manifest.artifact_type.is_some() || kind == EMPTY || has_no_files() => {
+                if layers.iter().any(|layer| !layer.annotation(TITLE).is_empty()) { Self::Files } else { Self::Other }
             }
             _ => Self::Image,
         }
@@ -104,21 +106,27 @@ impl Artifact {
 }
 
 impl Summary {
-    /// Reads a manifest and, for an index, those that it names.
+    /// Reads a manifest and, for an index, those below it.
     pub(super) fn of(repository: &Repository, digest: &Digest) -> Result<Self, StorageError> {
-        let manifest = json_body(repository, digest)?;
-        if manifest.is_null() {
+        let document = json_body(repository, digest)?;
+        if document.is_null() {
             return Ok(Self::default());
         }
-        let mut sizes: BTreeMap<Digest, u64> = blobs(&manifest).collect();
-        for child in list(&manifest["manifests"]) {
-            sizes.extend(blobs(&child_manifest(repository, child)?));
+        let manifest = Manifest::of(&document);
+        let (mut sizes, mut platforms) = (BTreeMap::new(), Vec::new());
+        for (part, record) in repository.images().manifests(*digest)? {
+            let below = match record {
+                Some(_) if part == *digest => manifest.clone(),
+                Some(_) => Manifest::of(&json_body(repository, &part)?),
+                None => continue,
+            };
+            sizes.extend(below.blobs().map(|blob| (blob.digest, blob.size)));
+            let images = below.manifests.iter().filter(|entry| !entry.is_nested_index());
+            platforms.extend(images.filter_map(|entry| platform(entry.platform.as_ref())));
         }
         let bytes = sizes.into_values().fold(0, u64::saturating_add);
-        let mut platforms: Vec<_> = list(&manifest["manifests"]).iter().filter_map(platform).collect();
-        if let Some(config) = digest_of(&manifest["config"]) {
-            let config = json_body(repository, &config)?;
-            platforms.extend(platform(&json!({ "platform": config })));
+        if let Some(config) = &manifest.config {
+            platforms.extend(platform(Platform::of(&json_body(repository, &config.digest)?).as_ref()));
         }
         Ok(Self { platforms, bytes: Some(bytes), artifact: Artifact::of(&manifest) })
     }
@@ -129,58 +137,34 @@ fn json_body(repository: &Repository, digest: &Digest) -> Result<Value, StorageE
     Ok(repository.body(digest)?.and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default())
 }
 
-pub(super) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-pub(super) fn text<'a>(value: &'a Value, name: &str) -> &'a str {
+fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     value[name].as_str().unwrap_or_default()
 }
 
-fn digest_of(descriptor: &Value) -> Option<Digest> {
-    text(descriptor, "digest").parse().ok()
-}
-
-pub(super) fn size_of(descriptor: &Value) -> u64 {
-    descriptor["size"].as_u64().unwrap_or_default()
-}
-
-/// The blobs that a manifest names, with their sizes in bytes.
-fn blobs(manifest: &Value) -> impl Iterator<Item = (Digest, u64)> {
-    let all = list(&manifest["layers"]).iter().chain([&manifest["config"]]);
-    all.filter_map(|blob| Some((digest_of(blob)?, size_of(blob))))
-}
-
-/// A manifest in an index; null if the repository does not have it.
-fn child_manifest(repository: &Repository, child: &Value) -> Result<Value, StorageError> {
-    match digest_of(child) {
-        Some(digest) if repository.manifest(&digest)?.is_some() => json_body(repository, &digest),
-        _ => Ok(Value::Null),
-    }
-}
-
-/// The platform of a manifest in an index. Attestations have none, and say «unknown».
-pub(super) fn platform(descriptor: &Value) -> Option<String> {
-    let platform = &descriptor["platform"];
-    let parts = ["os", "architecture", "variant"].map(|name| text(platform, name));
-    let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-    let is_known = !parts.is_empty() && parts[0] != "unknown";
-    // Images for Windows only run on the same version.
-    let name = format!("{} {}", parts.join("/"), text(platform, "os.version"));
-    is_known.then(|| limited(name.trim_end()).to_owned())
+/// The name of a platform. Attestations have none, and say «unknown».
+pub(super) fn platform(platform: Option<&Platform>) -> Option<String> {
+    let platform = platform.filter(|platform| platform.is_real())?;
+    Some(limited(format!("{platform} {}", platform.os_version).trim_end()).to_owned())
 }
 
 /// A manifest with its configuration.
 pub(super) struct Image {
     pub(super) digest: Digest,
-    pub(super) manifest: Value,
+    /// The manifest as it is written; null if it is too large, or blocked for this client.
+    pub(super) document: Value,
+    pub(super) manifest: Manifest,
     /// Null if it is missing or too large.
     pub(super) config: Value,
 }
 
 impl Image {
     /// Reads an image by a tag or a digest; `None` if the repository does not have it.
-    pub(super) async fn read(node: &Node, repository: &Repository, reference: &str) -> Result<Option<Self>, HttpError> {
+    pub(super) async fn read(
+        node: &Node,
+        view: &View,
+        repository: &Repository,
+        reference: &str,
+    ) -> Result<Option<Self>, HttpError> {
         let (read, wanted) = (repository.clone(), reference.to_owned());
         let found = blocking_http(move || {
             let digest = match wanted.parse::<Tag>() {
@@ -191,35 +175,41 @@ impl Image {
             Ok::<_, StorageError>(read.manifest(&digest)?.map(|record| (digest, record.size)))
         });
         let Some((digest, size)) = found.await? else { return Ok(None) };
-        let manifest = document(node, repository, &digest, size).await;
-        let config = linked(node, repository, &manifest["config"]).await?;
-        Ok(Some(Self { digest, manifest, config }))
+        // The digests of its layers would be enough to download them.
+        let document =
+            if view.withholds(&digest)? { Value::Null } else { document(node, repository, &digest, size).await };
+        let manifest = Manifest::of(&document);
+        let config = match &manifest.config {
+            Some(config) => linked(node, repository, config.digest).await?,
+            None => Value::Null,
+        };
+        Ok(Some(Self { digest, document, manifest, config }))
     }
 
     /// Whether it names a configuration that cannot be shown.
     pub(super) fn lacks_config(&self) -> bool {
-        self.config.is_null() && !self.manifest["config"].is_null()
+        self.config.is_null() && self.manifest.config.is_some()
     }
 
     /// The manifests for platforms, if this is an index.
-    pub(super) fn platforms(&self) -> impl Iterator<Item = (&Value, String)> {
-        list(&self.manifest["manifests"]).iter().filter_map(|child| Some((child, platform(child)?)))
+    pub(super) fn platforms(&self) -> impl Iterator<Item = (&Descriptor, String)> {
+        self.manifest.manifests.iter().filter_map(|child| Some((child, platform(child.platform.as_ref())?)))
     }
 
     /// For each layer, the command that created it, or the name of its file.
-    pub(super) fn layers(&self) -> impl Iterator<Item = (&Value, &str)> {
-        let mut steps = list(&self.config["history"]).iter().filter(|step| step["empty_layer"] != true);
-        list(&self.manifest["layers"]).iter().map(move |layer| {
-            let title = text(&layer["annotations"], TITLE);
+    pub(super) fn layers(&self) -> impl Iterator<Item = (&Descriptor, &str)> {
+        let mut steps =
+            self.config["history"].as_array().into_iter().flatten().filter(|step| step["empty_layer"] != true);
+        self.manifest.layers.iter().map(move |layer| {
+            let title = layer.annotation(TITLE);
             (layer, steps.next().map_or(title, |step| text(step, "created_by")))
         })
     }
 }
 
-/// The JSON document that a descriptor names; null if the repository does not hold it. A manifest may name blobs of other
+/// The JSON document of a blob; null if the repository does not hold it. A manifest may name blobs of other
 /// repositories, which this user may not see.
-async fn linked(node: &Node, repository: &Repository, descriptor: &Value) -> Result<Value, HttpError> {
-    let Some(digest) = digest_of(descriptor) else { return Ok(Value::Null) };
+async fn linked(node: &Node, repository: &Repository, digest: Digest) -> Result<Value, HttpError> {
     let read = repository.clone();
     Ok(match blocking_http(move || read.link(&digest)).await? {
         Some(link) => document(node, repository, &digest, link.size).await,
@@ -249,8 +239,8 @@ struct Records {
     referrers: Vec<(Digest, String)>,
     /// Other tags, for a comparison.
     tags: Vec<Tag>,
-    /// For an index, the sizes of its manifests.
-    sizes: Vec<u64>,
+    /// For an index, the sizes of its manifests; `None` for those that are not here.
+    sizes: Vec<Option<u64>>,
     summary: Summary,
 }
 
@@ -265,14 +255,17 @@ fn records(repository: &Repository, reference: &str, image: &Image) -> Result<Re
         records.referrers.push((digest, referrer.artifact_type.unwrap_or(referrer.media_type)));
         if records.referrers.len() < SHOWN_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    for (ending, kind) in COSIGN_TAGS {
-        let tag = format!("{}.{ending}", image.digest.to_string().replace(':', "-")).parse::<Tag>();
-        let record = tag.ok().map(|tag| repository.tag(&tag)).transpose()?.flatten();
-        records.referrers.extend(record.map(|record| (record.digest, kind.to_owned())));
+    let images = repository.images();
+    for (kind, name) in COSIGN_TAGS {
+        records.referrers.extend(images.companion(&image.digest, kind)?.map(|digest| (digest, name.to_owned())));
     }
-    for child in list(&image.manifest["manifests"]).iter().take(SHOWN_MAX) {
-        let child = child_manifest(repository, child)?;
-        records.sizes.push(blobs(&child).map(|(_, bytes)| bytes).fold(0, u64::saturating_add));
+    for child in image.manifest.manifests.iter().take(SHOWN_MAX) {
+        let is_here = images.record(&child.digest)?.is_some();
+        records.sizes.push(if is_here {
+            Some(Summary::of(repository, &child.digest)?.bytes.unwrap_or(0))
+        } else {
+            None
+        });
     }
     Ok(records)
 }
@@ -290,10 +283,10 @@ pub(super) async fn show(
     repository: Repository,
     reference: &str,
 ) -> Result<HttpResponse, HttpError> {
-    let client = client(request)?;
+    let (client, view) = (client(request)?, View::of(request)?);
     let freshness = node.catch_up().await?;
     let live = Live::images(node, repository.name().as_str());
-    let Some(image) = Image::read(node, &repository, reference).await? else {
+    let Some(image) = Image::read(node, &view, &repository, reference).await? else {
         let Some(content) = deleted(node, request, &client, &repository, reference).await? else {
             return Err(freshness.missing(unknown(reference)));
         };
@@ -302,7 +295,7 @@ pub(super) async fn show(
     // docker builds an index even for a single platform, to add an attestation.
     let mut platforms = image.platforms();
     let only = match (platforms.next(), platforms.next()) {
-        (Some((child, _)), None) => Image::read(node, &repository, text(child, "digest")).await?,
+        (Some((child, _)), None) => Image::read(node, &view, &repository, &child.digest.to_string()).await?,
         _ => None,
     };
     drop(platforms);
@@ -325,8 +318,9 @@ pub(super) async fn show(
     };
     let statements = statements(node, &repository, shown).await?;
     let config = &shown.config;
+    let refusal = node.oci.block_refusal(&image.digest)?.or(node.oci.block_refusal(&shown.digest)?);
     let annotations = [Some(&image), only.as_ref()].into_iter().flatten();
-    let annotations = annotations.filter_map(|image| image.manifest["annotations"].as_object()).flatten();
+    let annotations = annotations.flat_map(|image| &image.manifest.annotations);
     let annotations: Vec<_> = annotations.take(SHOWN_MAX).collect();
     let name = if separator == "@" {
         short(reference)
@@ -335,16 +329,19 @@ pub(super) async fn show(
     };
     let content = html! {
         (heading(&repository, separator, &name))
-        pre { code { (Artifact::of(&image.manifest).pull(&full_name, is_plain(request))) } }
-        @if image.manifest.is_null() { p.notice { "The manifest is too large to be shown here." } }
+        @match &refusal {
+            Some(refusal) => p.verdict.warning { bdi { (capitalized(refusal)) } },
+            None => pre { code { (Artifact::of(&image.manifest).pull(&full_name, is_plain(request))) } },
+        }
+        @if image.document.is_null() && refusal.is_none() { p.notice { "The manifest is too large to be shown here." } }
         dl {
             dt { "Digest" } dd { code { (image.digest) } }
             @if let Some(bytes) = records.summary.bytes {
                 dt { "Size" } dd { (ByteSize(bytes)) @if records.summary.platforms.len() > 1 { ", all platforms" } }
             }
-            @if let Some(platform) = platform(&json!({ "platform": config })) { dt { "Platform" } dd { (platform) } }
+            @if let Some(platform) = platform(Platform::of(config).as_ref()) { dt { "Platform" } dd { (platform) } }
             @if let Some(built_ms) = built_ms(config) { dt { "Built" } dd { (ago(node.consensus.now_ms(), built_ms)) } }
-            @if let Some(kind) = image.manifest["artifactType"].as_str() { dt { "Type" } dd { (limited(kind)) } }
+            @if let Some(kind) = &image.manifest.artifact_type { dt { "Type" } dd { (limited(kind)) } }
             @if let Some(verdict) = verdict { dt { "Admission" } dd { (verdict) } }
         }
         @if !records.tags.is_empty() { (compare_with(&repository, reference, &records.tags)) }
@@ -354,7 +351,7 @@ pub(super) async fn show(
         @if !annotations.is_empty() {
             h2 { "Annotations" }
             dl { @for (name, value) in annotations {
-                dt { bdi { (limited(name)) } } dd { bdi { (limited(value.as_str().unwrap_or_default())) } }
+                dt { bdi { (limited(name)) } } dd { bdi { (limited(value)) } }
             } }
         }
         @for statement in &statements { (json_text(limited(text(statement, "predicateType")), statement)) }
@@ -365,7 +362,7 @@ pub(super) async fn show(
             } }
         }
         @if !records.history.is_empty() { (versions(&client, &repository, reference, &records.history, node.consensus.now_ms(), &public_url(request))) }
-        (json_text("Manifest", &image.manifest))
+        (json_text("Manifest", &image.document))
     };
     let title = format!("{repository}{separator}{reference}");
     Ok(Page { title: &title, client: &client, freshness, live }.show(&content))
@@ -395,9 +392,9 @@ async fn deleted(
 /// The statements that an attestation makes about an image, as far as they are small.
 async fn statements(node: &Node, repository: &Repository, image: &Image) -> Result<Vec<Value>, HttpError> {
     let mut statements = Vec::new();
-    let attested = list(&image.manifest["layers"]).iter().filter(|layer| text(layer, "mediaType") == ATTESTATION);
-    for layer in attested.filter(|layer| size_of(layer) <= RAW_MAX as u64).take(STATEMENTS_MAX) {
-        statements.push(linked(node, repository, layer).await?);
+    let attested = image.manifest.layers.iter().filter(|layer| layer.media_type == ATTESTATION);
+    for layer in attested.filter(|layer| layer.size <= RAW_MAX as u64).take(STATEMENTS_MAX) {
+        statements.push(linked(node, repository, layer.digest).await?);
     }
     Ok(statements)
 }
@@ -428,24 +425,25 @@ fn compare_with(repository: &Repository, reference: &str, tags: &[Tag]) -> Marku
     }
 }
 
-fn children(repository: &Repository, image: &Image, sizes: &[u64]) -> Markup {
-    let children = list(&image.manifest["manifests"]);
+fn children(repository: &Repository, image: &Image, sizes: &[Option<u64>]) -> Markup {
+    let children = &image.manifest.manifests;
     html! { @if !children.is_empty() {
         h2 { "Platforms" }
         div.scroll { table {
             thead { tr { th { "Platform" } th.number { "Size" } th.minor { "Digest" } } }
             tbody { @for (child, bytes) in children.iter().zip(sizes) { tr {
-                td.name { a href=(address(repository, text(child, "digest"))) {
-                    @match platform(child) {
+                td.name { a href=(address(repository, child.digest)) {
+                    @match platform(child.platform.as_ref()) {
                         Some(platform) => (platform),
-                        None if text(&child["annotations"], "vnd.docker.reference.type") == "attestation-manifest" => {
+                        None if child.attested().is_some() => {
                             "Attestation: how " (attested(children, child)) " was built"
                         }
+                        None if child.is_nested_index() => "Another index",
                         None => "Other",
                     }
                 } }
-                td.number { (ByteSize(*bytes)) }
-                td.minor { (short(text(child, "digest"))) }
+                td.number { @match bytes { Some(bytes) => (ByteSize(*bytes)), None => "not stored here" } }
+                td.minor { (short(&child.digest.to_string())) }
             } } }
         } }
         @if children.len() > sizes.len() { p.count { "The first " (sizes.len()) " of " (children.len()) } }
@@ -453,18 +451,16 @@ fn children(repository: &Repository, image: &Image, sizes: &[u64]) -> Markup {
 }
 
 /// The platform that an attestation in an index is about.
-fn attested(children: &[Value], attestation: &Value) -> String {
-    let digest = text(&attestation["annotations"], "vnd.docker.reference.digest");
-    let about = children.iter().find(|child| text(child, "digest") == digest);
-    about.and_then(platform).unwrap_or_else(|| "an image".to_owned())
+fn attested(children: &[Descriptor], attestation: &Descriptor) -> String {
+    let about = children.iter().find(|child| Some(child.digest) == attestation.attested());
+    about.and_then(|child| platform(child.platform.as_ref())).unwrap_or_else(|| "an image".to_owned())
 }
 
 /// For each layer, the nodes that should store it.
 async fn nodes(node: &Node, repository: &Repository, image: &Image) -> Result<Vec<String>, HttpError> {
-    let layers: Vec<_> = list(&image.manifest["layers"]).iter().map(digest_of).collect();
+    let layers: Vec<_> = image.manifest.layers.iter().map(|layer| layer.digest).collect();
     let (blobs, read) = (node.blobs.clone(), repository.clone());
-    let nodes = move |layer: Option<Digest>| {
-        let Some(digest) = layer else { return Ok("–".to_owned()) };
+    let nodes = move |digest: Digest| {
         Ok::<_, StorageError>(match read.link(&digest)? {
             None => "–".to_owned(),
             // Small blobs are part of the state.
@@ -477,16 +473,16 @@ async fn nodes(node: &Node, repository: &Repository, image: &Image) -> Result<Ve
 
 /// The layers, each with the command that created it and, for operators, its nodes.
 fn layers(image: &Image, nodes: Option<&[String]>) -> Markup {
-    html! { @if !list(&image.manifest["layers"]).is_empty() {
+    html! { @if !image.manifest.layers.is_empty() {
         h2 { "Layers" }
         div.scroll { table {
             thead { tr {
                 th.number { "Size" } th { "Created by" } th.minor { "Digest" } @if nodes.is_some() { th.minor { "Nodes" } }
             } }
             tbody { @for (number, (layer, command)) in image.layers().take(container::LINES_MAX).enumerate() { tr {
-                td.number { (ByteSize(size_of(layer))) }
+                td.number { (ByteSize(layer.size)) }
                 td.command { code { bdi { (limited(command)) } } }
-                td.minor { (short(text(layer, "digest"))) }
+                td.minor { (short(&layer.digest.to_string())) }
                 @if let Some(nodes) = nodes { td.minor { (nodes[number]) } }
             } } }
         } }

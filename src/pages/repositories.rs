@@ -161,6 +161,7 @@ struct Row {
     tag: Tag,
     digest: Digest,
     summary: Summary,
+    is_blocked: bool,
     /// When the tag was moved here, and by whom.
     pushed: (u64, String),
 }
@@ -186,7 +187,13 @@ fn rows(repository: &Repository, search: &str, skipped: usize) -> Result<(Vec<Ro
     for (_, tag) in newest.into_sorted_vec().into_iter().skip(skipped) {
         // It may have been deleted since it was listed.
         let Some(TagRecord { digest, time_ms, actor, .. }) = repository.tag(&tag)? else { continue };
-        rows.push(Row { tag, digest, summary: Summary::of(repository, &digest)?, pushed: (time_ms, actor) });
+        rows.push(Row {
+            tag,
+            digest,
+            summary: Summary::of(repository, &digest)?,
+            is_blocked: repository.is_blocked(&digest)?,
+            pushed: (time_ms, actor),
+        });
     }
     Ok((rows, total))
 }
@@ -222,13 +229,13 @@ pub(super) async fn show(
             }
         }
         @if !rows.is_empty() {
-            @if let Some(newest) = rows.iter().find(|row| !row.tag.as_str().starts_with("sha256-")).filter(|_| skipped == 0) {
+            @if let Some(newest) = rows.iter().find(|row| row.tag.companion_of().is_none() && !row.is_blocked).filter(|_| skipped == 0) {
                 pre { code { (newest.summary.artifact.pull(&format!("{host}/{repository}:{}", newest.tag), is_plain(request))) } }
             }
             div.scroll { table {
                 thead { tr { th { "Tag" } th.minor { "Platforms" } th.number { "Size" } th { "Pushed" } th.minor { "Digest" } } }
                 tbody { @for row in &rows { tr {
-                    td.name { a href=(address(&repository, &row.tag)) { (row.tag) } }
+                    td.name { a href=(address(&repository, &row.tag)) { (row.tag) } @if row.is_blocked { " " strong { "blocked" } } }
                     td.minor { (platforms(&row.summary.platforms)) }
                     td.number { (row.summary.bytes.map_or("–".to_owned(), |bytes| ByteSize(bytes).to_string())) }
                     td { (ago(now_ms, row.pushed.0)) (by(&client, &row.pushed.1)) }

@@ -19,7 +19,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         @match node.running.images(&[]).await {
             Err(error) => p.notice { (capitalized(&error.message())) "." },
             Ok(found) => {
-                p.verdict.(if found.would_start == found.images.len() { "good" } else { "warning" }) { (found.summary()) }
+                p.verdict.(if found.would_start == found.images.len() && found.blocked_pods == 0 { "good" } else { "warning" }) { (found.summary()) }
                 @for warning in &found.warnings { p.notice { (capitalized(warning)) "." } }
                 div.scroll { table {
                     thead { tr { th { "Image" } th { "Would start" } th { "Source" } th { "Used by" } } }
@@ -27,7 +27,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
                         td.command { (one.image) }
                         td { @if one.would_start { "Yes" } @else { "No: " (one.obstacles()) } }
                         td { (one.origin()) }
-                        td { (one.used_by.join(", ")) }
+                        td { (one.used_by.join(", ")) @if let Some(alarm) = one.alarm() { br; strong { (capitalized(&alarm)) } } }
                     } } }
                 } }
                 p.count {

@@ -198,7 +198,13 @@ impl RemoteClient {
         if let (Some(Err(reason)), registry) = (&password, request.upstream.registry())
             && self.anonymous.lock().insert(registry.to_owned())
         {
-            tracing::warn!(upstream = registry, repository = request.image, "pulling anonymously, because {reason}");
+            let host = request.upstream.host();
+            tracing::warn!(
+                upstream = registry,
+                host,
+                repository = request.image,
+                "pulling anonymously, because {reason}"
+            );
         }
         let password = password.and_then(Result::ok);
         match token_url(refusal, Some(&request.scope)).map_err(failed)? {
@@ -281,7 +287,7 @@ fn wants_login(answer: &Response) -> bool {
 /// The credentials for a request; `None` if the upstream has no file of them.
 async fn password(request: &RemoteRequest<'_>) -> anyhow::Result<Option<Result<Authorization, NoCredentials>>> {
     let Some(file) = request.upstream.credentials.clone() else { return Ok(None) };
-    let image = format!("{}/{}", request.upstream.registry(), request.image);
+    let image = format!("{}/{}", request.upstream.host(), request.image);
     let found = tokio::task::spawn_blocking(move || DockerConfig::read(&file)).await??.basic(&image);
     Ok(Some(found.map(|basic| Authorization::basic(&basic))))
 }

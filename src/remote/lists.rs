@@ -14,6 +14,7 @@ use super::client::RemoteRequest;
 use super::response::read;
 use super::{Fault, RemoteClient, RemoteError, RemoteRepository};
 use crate::documents::upstreams::Upstream;
+use crate::image::Companion;
 use crate::oci::extract::{Reference, encoded};
 
 /// The most that ECR, GitLab and distribution put on a page.
@@ -155,7 +156,7 @@ impl RemoteRepository<'_> {
             Err(error) if list.pages == 0 && error.fault() == Fault::Item => {}
             listed => return listed,
         }
-        let tag = Reference::parse(&referrers_tag(subject))?;
+        let Some(tag) = Companion::Referrers.tag(subject).map(Reference::Tag) else { return Ok(()) };
         let found = match self.resolve(&tag).await {
             Err(error) if error.is_missing() => return Ok(()),
             // GitLab takes the tag for the digest.
@@ -168,11 +169,6 @@ impl RemoteRepository<'_> {
         };
         list.add(&index).map_err(|reason| RemoteError::invalid(format!("the list under the tag {tag} {reason}")))
     }
-}
-
-/// Where clients keep the list if the registry does not («Referrers Tag Schema»).
-fn referrers_tag(subject: &Digest) -> String {
-    format!("{}-{:.64}", subject.algorithm().name(), subject.hex().to_string())
 }
 
 /// Whether no repository below a folder can follow. Registries sort by bytes, by segments, or not at all.
@@ -233,12 +229,6 @@ mod tests {
         let add = |page: &str| Paged::<String>::up_to(1).add(page.as_bytes());
         assert!(add(r#"{"tags": null}"#).is_ok() && add(r#"{"name": "a"}"#).is_ok());
         assert!(add(r#"{"errors": []}"#).is_err() && add(r#"{"tags": ["a""#).is_err() && add("<html>").is_err());
-    }
-
-    #[test]
-    fn the_tag_for_referrers_has_at_most_64_digits() {
-        let digest = Digest::of(Algorithm::Sha512, b"");
-        assert_eq!(referrers_tag(&digest), digest.to_string().replace(':', "-")[..71]);
     }
 
     #[test]

@@ -14,13 +14,13 @@ use reqwest::header::{
     ACCEPT, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue, LAST_MODIFIED, RANGE,
 };
 use reqwest::{Method, Response, StatusCode};
-use serde_json::Value;
 
 use super::client::RemoteRequest;
 use super::response::{causes, header, read};
 use super::{RemoteClient, RemoteError};
 use crate::documents::upstreams::Upstream;
 use crate::http::DOCKER_CONTENT_DIGEST;
+use crate::image::Manifest;
 use crate::oci::extract::Reference;
 
 /// The types of manifests that are accepted. Some registries convert a manifest if its type is missing here.
@@ -80,7 +80,7 @@ impl RemoteRepository<'_> {
         let wrong = match wanted {
             Some(wanted) if wanted != digest => "a manifest that does not match its digest",
             // A login page, or whatever a redirect led to.
-            None if !is_manifest(&body) => "something that is not a manifest",
+            None if !Manifest::read(&body).is_recognized => "something that is not a manifest",
             _ => return Ok(RemoteManifest { digest, media_type, body }),
         };
         Err(RemoteError::invalid(format!("{} sent {wrong}", self.upstream.registry())))
@@ -151,9 +151,4 @@ fn digest_of(reference: &Reference, answer: &Response) -> Option<Digest> {
         Reference::Digest(digest) => Some(*digest),
         Reference::Tag(_) => header(answer, DOCKER_CONTENT_DIGEST.as_str()),
     }
-}
-
-fn is_manifest(body: &[u8]) -> bool {
-    let document: Value = serde_json::from_slice(body).unwrap_or_default();
-    !document["schemaVersion"].is_null() || !document["mediaType"].is_null()
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Consensus, Tasks};
+use flotilla_raft::{Consensus, DocumentName, Tasks};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use prometheus_client::metrics::family::Family;
@@ -22,11 +22,11 @@ use crate::config::Config;
 use crate::documents::Document;
 use crate::documents::image_reference::ImageReference;
 use crate::http::error::{Code, HttpError};
+use crate::image::Platform;
 use crate::kubernetes::survey::Survey;
 use crate::kubernetes::{Age, Kubernetes};
 use crate::oci::Oci;
 use crate::oci::extract::Reference;
-use crate::oci::platform::Platform;
 use crate::upstream::Fetcher;
 pub(crate) use report::{RunningImage, RunningImages, StoppedImage, used_by};
 
@@ -50,8 +50,8 @@ pub(crate) struct Running {
     fetcher: Fetcher,
     admission: Arc<Admission>,
     kubernetes: Option<Kubernetes>,
-    /// How many images would start and how many would not, by the last count.
-    counted: Arc<Mutex<Option<[usize; 2]>>>,
+    /// How many images would start and how many would not, and how many pods run blocked ones, by the last count.
+    counted: Arc<Mutex<Option<([usize; 2], u64)>>>,
 }
 
 impl Running {
@@ -84,11 +84,14 @@ impl Running {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let images = Family::<[(&str, &str); 1], Gauge>::default();
         let counted = self.counted.lock().filter(|_| self.leads());
-        for (count, label) in counted.into_iter().flatten().zip(["true", "false"]) {
+        for (count, label) in counted.into_iter().flat_map(|(images, _)| images).zip(["true", "false"]) {
             images.get_or_create(&[("would_start", label)]).set(count as i64);
         }
         let help = "Images of pods and workloads, by whether they would start if every other registry were down";
         registry.register("running_images", help, images);
+        let pods: Gauge = Gauge::default();
+        pods.set(counted.map_or(0, |(_, pods)| pods as i64));
+        registry.register("running_blocked_pods", "Pods that run a blocked image; 0 on all nodes but the leader", pods);
     }
 
     fn leads(&self) -> bool {
@@ -118,14 +121,15 @@ impl Running {
     }
 
     async fn survey_within(&self, limit: Duration) -> Result<Survey, HttpError> {
-        within(limit, self.kubernetes()?.workloads(Age::Recent)).await?.survey().cloned().map_err(unknown)
+        within(limit, self.kubernetes()?.workloads(Age::NewIfCheap)).await?.survey().cloned().map_err(unknown)
     }
 
     /// The platforms of the machines. A cluster that has none at the moment most likely gets those of this node.
     async fn platforms(&self) -> Result<Vec<Platform>, HttpError> {
         let own = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
         let found = within(REPORT_WITHIN, self.kubernetes()?.platforms()).await?;
-        Ok(if found.is_empty() { vec![own.to_owned()] } else { found })
+        let names = if found.is_empty() { vec![own.to_owned()] } else { found };
+        Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
     /// Lists the images. Machines pull those of the `mirrored` registries from here, besides those that the chart has set up.
@@ -137,36 +141,58 @@ impl Running {
         survey.mirrored.extend(mirrored.iter().cloned());
         let (placed, rules) = (placed(&survey), self.admission.image_rules().await?);
         let revision = self.consensus.applied_index();
-        let refusals = self.admission.refusals(placed.clone(), Assumption::Offline).await?;
-        let mut images = Vec::with_capacity(survey.images.len());
+        let verdicts = self.admission.verdicts(placed.clone(), Assumption::Offline).await?;
+        let (mut images, mut blocked_pods) = (Vec::with_capacity(survey.images.len()), 0);
         for (text, usage) in &survey.images {
             let supply = self.supply(text, &rules, &survey.mirrored, &platforms).await?;
             let first = placed.partition_point(|(_, image)| image < text);
-            let mut own = placed[first..].iter().zip(&refusals[first..]).take_while(|((_, image), _)| image == text);
-            let refusal =
-                own.find_map(|((namespace, _), refusal)| Some(format!("{} (in {namespace})", refusal.as_ref()?)));
-            images.push(RunningImage::new(text, usage, supply, refusal));
+            let mut own = placed[first..].iter().zip(&verdicts[first..]).take_while(|((_, image), _)| image == text);
+            let refusal = own
+                .find_map(|((namespace, _), verdict)| Some(format!("{} (in {namespace})", verdict.refusal.as_ref()?)));
+            let (count, names) = self.blocked_pods(usage, supply.repository.clone()).await?;
+            blocked_pods += count;
+            images.push(RunningImage { blocked_pods: names, ..RunningImage::new(text, usage, supply, refusal) });
         }
-        let report = RunningImages::new(revision, platforms, images, &survey);
+        let platforms = platforms.iter().map(ToString::to_string).collect();
+        let mut report = RunningImages { blocked_pods, ..RunningImages::new(revision, platforms, images, &survey) };
+        for (text, usage) in &survey.debuggers {
+            let image = ImageReference::parse(text).ok();
+            let repository = image.and_then(|image| rules.repository_of(&image.registry, &image.repository));
+            let (count, names) = self.blocked_pods(usage, repository).await?;
+            report.blocked_pods += count;
+            let warning = format!("the blocked image {text} runs in an ephemeral container of {}", names.join(", "));
+            report.warnings.extend((count > 0).then_some(warning));
+        }
         if mirrored.is_empty() {
-            *self.counted.lock() = Some([report.would_start, report.images.len() - report.would_start]);
+            *self.counted.lock() =
+                Some(([report.would_start, report.images.len() - report.would_start], report.blocked_pods));
         }
         Ok(report)
     }
 
-    /// The images that are admitted now, but would not be if these documents were applied.
+    /// The images that are admitted now, but would not be if these documents were applied and deleted.
     ///
     /// # Errors
     /// As [`Running::images`].
-    pub(crate) async fn stopped_by(&self, documents: Vec<Document>) -> Result<Vec<StoppedImage>, HttpError> {
+    pub(crate) async fn stopped_by(
+        &self,
+        applied: Vec<Document>,
+        deleted: Vec<DocumentName>,
+    ) -> Result<Vec<StoppedImage>, HttpError> {
         let survey = self.survey().await?;
         let placed = placed(&survey);
-        let before = self.admission.refusals(placed.clone(), Assumption::Applied(Vec::new())).await?;
-        let after = self.admission.refusals(placed.clone(), Assumption::Applied(documents)).await?;
+        // This one first: it fetches what the documents need, and both should see the same tags.
+        let after = self.admission.verdicts(placed.clone(), Assumption::Changed { applied, deleted }).await?;
+        let unchanged = Assumption::Changed { applied: Vec::new(), deleted: Vec::new() };
+        let before = self.admission.verdicts(placed.clone(), unchanged).await?;
         let stopped =
             placed.iter().zip(before.into_iter().zip(after)).filter_map(|((namespace, image), (before, after))| {
                 let used_by = used_by(survey.images.get(image)?, Some(namespace));
-                Some(StoppedImage { image: image.clone(), used_by, refusal: after.filter(|_| before.is_none())? })
+                Some(StoppedImage {
+                    image: image.clone(),
+                    used_by,
+                    refusal: after.refusal.filter(|_| before.refusal.is_none())?,
+                })
             });
         Ok(stopped.collect())
     }

@@ -6,7 +6,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::stored::{BLOCKED, ImageSupply};
+use super::stored::ImageSupply;
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 
 /// How many workloads and namespaces are named for an image.
@@ -19,10 +19,13 @@ pub(crate) struct RunningImages {
     pub(crate) revision: u64,
     /// The platforms of the machines, such as `linux/amd64`.
     pub(crate) platforms: Vec<String>,
-    /// Those that would not start come first.
+    /// Those with blocked pods come first, and then those that would not start.
     pub(crate) images: Vec<RunningImage>,
     /// How many of them would start if every other registry were down.
     pub(crate) would_start: usize,
+    /// How many pods run a blocked manifest, also in an ephemeral container.
+    #[serde(default)]
+    pub(crate) blocked_pods: u64,
     /// What limits these answers.
     pub(crate) warnings: Vec<String>,
 }
@@ -44,6 +47,12 @@ pub(crate) struct RunningImage {
     pub(crate) cached: bool,
     /// Why not all of it is stored here for the platforms in use; null if it is.
     pub(crate) missing: Option<String>,
+    /// Whether the reason is a block.
+    #[serde(default)]
+    pub(crate) blocked: bool,
+    /// Some of its pods that run a blocked manifest, as `NAMESPACE/NAME`. Its tag may name another one by now.
+    #[serde(default)]
+    pub(crate) blocked_pods: Vec<String>,
     /// Whether machines ask this registry for it.
     pub(crate) pulled_here: bool,
     /// Why a new pod would be refused; null if it would be admitted.
@@ -64,7 +73,7 @@ pub(crate) struct StoppedImage {
 
 impl RunningImages {
     pub(super) fn new(revision: u64, platforms: Vec<String>, mut images: Vec<RunningImage>, survey: &Survey) -> Self {
-        images.sort_by_key(|image| image.would_start);
+        images.sort_by_key(|image| (image.blocked_pods.is_empty(), image.would_start));
         let mut warnings = Vec::new();
         if survey.not_set_up > 0 {
             warnings.push(format!(
@@ -77,13 +86,18 @@ impl RunningImages {
             warnings.push("the webhooks are not installed, so policies refuse nothing".to_owned());
         }
         let would_start = images.iter().filter(|image| image.would_start).count();
-        Self { revision, platforms, images, would_start, warnings }
+        Self { revision, platforms, images, would_start, blocked_pods: 0, warnings }
     }
 
     /// The one sentence to read before maintenance.
     pub(crate) fn summary(&self) -> String {
         let (total, images) = (self.images.len(), if self.images.len() == 1 { "image" } else { "images" });
-        format!("{} of {total} {images} would start if every other registry were down.", self.would_start)
+        let blocked = match self.blocked_pods {
+            0 => String::new(),
+            1 => " 1 pod runs a blocked image: delete it.".to_owned(),
+            pods => format!(" {pods} pods run blocked images: delete them."),
+        };
+        format!("{} of {total} {images} would start if every other registry were down.{blocked}", self.would_start)
     }
 }
 
@@ -98,6 +112,8 @@ impl RunningImage {
             repository: supply.repository.map(String::from),
             cached: supply.is_cached,
             missing: supply.lack,
+            blocked: supply.is_blocked,
+            blocked_pods: Vec::new(),
             pulled_here: supply.is_pulled_here,
             refusal,
         }
@@ -114,7 +130,12 @@ impl RunningImage {
 
     /// Whether fetching it may help. A policy may only lack a signature.
     pub(crate) fn can_be_fetched(&self) -> bool {
-        self.cached && self.missing.as_ref().map_or(self.refusal.is_some(), |missing| missing != BLOCKED)
+        self.cached && !self.blocked && (self.missing.is_some() || self.refusal.is_some())
+    }
+
+    /// Which of its pods must be deleted; `None` if there are none.
+    pub(crate) fn alarm(&self) -> Option<String> {
+        (!self.blocked_pods.is_empty()).then(|| format!("a blocked image runs in {}", self.blocked_pods.join(", ")))
     }
 
     /// Why it would not start; empty if it would.
@@ -122,7 +143,7 @@ impl RunningImage {
         let unasked =
             (self.repository.is_some() && !self.pulled_here).then_some("machines are not set up to pull it from here");
         // The refusal names the block.
-        let missing = self.missing.as_deref().filter(|missing| *missing != BLOCKED || self.refusal.is_none());
+        let missing = self.missing.as_deref().filter(|_| !self.blocked || self.refusal.is_none());
         let all: Vec<_> = missing.into_iter().chain(unasked).chain(self.refusal.as_deref()).collect();
         all.join("; ")
     }

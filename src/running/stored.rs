@@ -2,20 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{Registry, RepositoryName, WholeState as _};
+use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 
 use super::Running;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::http::error::{HttpError, blocking_http};
+use crate::image::{Descent, Gap, ImageGraph, Manifest, Platform};
+use crate::kubernetes::survey::Usage;
 use crate::oci::manifests;
-use crate::oci::platform::{Platform, images_for};
-
-/// The lack of an image that cannot be pulled, even if it is here.
-pub(super) const BLOCKED: &str = "it is blocked";
-
-const NO_LAYER: &str = "a layer is missing";
 
 /// What this registry has of an image.
 #[derive(Default)]
@@ -25,8 +21,38 @@ pub(super) struct ImageSupply {
     pub(super) is_cached: bool,
     /// Why it cannot be pulled from here without another registry.
     pub(super) lack: Option<String>,
+    /// Whether that is because of a block.
+    pub(super) is_blocked: bool,
     /// Whether machines ask this registry for it.
     pub(super) is_pulled_here: bool,
+}
+
+/// Why an image cannot be pulled from here.
+enum Lack {
+    Tag,
+    Block,
+    Platform,
+    Manifest,
+    Index,
+    Layer,
+}
+
+impl Lack {
+    fn describe(&self, platforms: &[Platform]) -> String {
+        match self {
+            Self::Tag => "the tag is not stored here".to_owned(),
+            Self::Block => "it is blocked".to_owned(),
+            Self::Platform => {
+                format!(
+                    "it has no image for {}",
+                    Vec::from_iter(platforms.iter().map(ToString::to_string)).join(" or ")
+                )
+            }
+            Self::Manifest => "a manifest is missing".to_owned(),
+            Self::Index => "its index is not on any reachable node".to_owned(),
+            Self::Layer => "a layer is missing".to_owned(),
+        }
+    }
 }
 
 impl Running {
@@ -43,8 +69,10 @@ impl Running {
             return elsewhere(format!("{} is neither an upstream nor in registry_names", image.registry));
         };
         let is_cached = self.fetcher.is_cached(&repository)?;
+        let lack = self.lack(&repository, &image, platforms).await?;
         Ok(ImageSupply {
-            lack: self.lack(&repository, &image, platforms).await?,
+            is_blocked: matches!(lack, Some(Lack::Block)),
+            lack: lack.map(|lack| lack.describe(platforms)),
             is_pulled_here: rules.is_own(&image.registry) || (is_cached && mirrored.contains(&image.registry)),
             repository: Some(repository),
             is_cached,
@@ -56,67 +84,65 @@ impl Running {
         repository: &RepositoryName,
         image: &ImageReference,
         platforms: &[Platform],
-    ) -> Result<Option<String>, HttpError> {
+    ) -> Result<Option<Lack>, HttpError> {
         let registry = self.consensus.registry();
         let tagged = image.tag.as_ref().map(|tag| registry.tag(repository, tag)).transpose()?.flatten();
-        let Some(digest) = image.digest.or(tagged.map(|tag| tag.digest)) else {
-            return Ok(Some("the tag is not stored here".to_owned()));
-        };
-        let mut images = vec![digest];
-        if let Some(index) = registry.manifest(repository, &digest)?.filter(|record| !record.manifests.is_empty()) {
-            let Ok(body) = manifests::bytes(&self.oci, &digest, &index).await else {
-                return Ok(Some("its index is not on any reachable node".to_owned()));
+        let Some(digest) = image.digest.or(tagged.map(|tag| tag.digest)) else { return Ok(Some(Lack::Tag)) };
+        let (mut descent, mut needed, mut has_image) = (Descent::new([digest]), Vec::new(), false);
+        while let Some(digest) = descent.next() {
+            if registry.blocked_by(&digest)?.is_some() {
+                return Ok(Some(Lack::Block));
+            }
+            needed.push(digest);
+            let Some(index) = registry.manifest(repository, &digest)?.filter(|record| !record.manifests.is_empty())
+            else {
+                has_image = true;
+                continue;
             };
-            let wanted = platforms.to_vec();
-            let read =
-                move || Ok::<_, HttpError>(images_for(&serde_json::from_slice(&body).unwrap_or_default(), &wanted));
-            match blocking_http(read).await? {
-                none if none.is_empty() => return Ok(Some(format!("it has no image for {}", platforms.join(" or ")))),
-                some => images.extend(some),
-            }
+            let Ok(body) = manifests::bytes(&self.oci, &digest, &index).await else { return Ok(Some(Lack::Index)) };
+            let index = blocking_http(move || Ok::<_, HttpError>(Manifest::read(&body))).await?;
+            descent.add(index.entries_for(platforms).map(|entry| entry.digest));
         }
-        for image in images {
-            if let Some(lack) = self.lack_of_manifest(repository, &image).await? {
-                return Ok(Some(lack.to_owned()));
-            }
+        if !has_image {
+            return Ok(Some(Lack::Platform));
         }
-        Ok(None)
-    }
-
-    async fn lack_of_manifest(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<Option<&'static str>, HttpError> {
-        let (registry, repository, digest) = (self.consensus.registry().clone(), repository.clone(), *digest);
+        let (registry, repository) = (registry.clone(), repository.clone());
         // Each row is read quickly, but a report reads those of all layers of all images, and would not yield in between.
-        let blobs = match blocking_http(move || linked_blobs(&registry, &repository, &digest)).await? {
-            Ok(blobs) => blobs,
-            Err(lack) => return Ok(Some(lack)),
-        };
-        for blob in &blobs {
-            if !self.blobs.is_available(blob).await? {
-                return Ok(Some(NO_LAYER));
+        let parts = blocking_http(move || ImageGraph::new(&registry, &repository).parts(needed)).await?;
+        if let Some(gap) = parts.gaps.first() {
+            return Ok(Some(if matches!(gap, Gap::Manifest(_)) { Lack::Manifest } else { Lack::Layer }));
+        }
+        for part in &parts.held {
+            if !self.blobs.is_available(part).await? {
+                return Ok(Some(Lack::Layer));
             }
         }
         Ok(None)
     }
-}
 
-/// The blobs of a manifest if its repository has all of them, or else what is lacking. Blocks.
-fn linked_blobs(
-    registry: &Registry,
-    repository: &RepositoryName,
-    digest: &Digest,
-) -> Result<Result<Vec<Digest>, &'static str>, StorageError> {
-    if registry.blocked_by(digest)?.is_some() {
-        return Ok(Err(BLOCKED));
+    /// The pods of an image that run a blocked manifest, whatever its tag names now: their number, and some of their names.
+    pub(super) async fn blocked_pods(
+        &self,
+        usage: &Usage,
+        repository: Option<RepositoryName>,
+    ) -> Result<(u64, Vec<String>), HttpError> {
+        let (registry, digests) = (self.consensus.registry().clone(), usage.digests.clone());
+        let blocked = blocking_http(move || {
+            let mut blocked = Vec::new();
+            for digest in digests {
+                let images =
+                    repository.as_ref().map(|repository| ImageGraph::new(&registry, repository).with_deleted());
+                for part in images.map_or(Ok(vec![digest]), |images| images.digests(digest))? {
+                    if registry.blocked_by(&part)?.is_some() {
+                        blocked.push(digest);
+                        break;
+                    }
+                }
+            }
+            Ok::<_, StorageError>(blocked)
+        });
+        let blocked: Vec<Digest> = blocked.await?;
+        let names = usage.pod_names(|digest| digest.is_some_and(|digest| blocked.contains(&digest)));
+        Ok((blocked.iter().map(|digest| usage.pods_with(*digest)).sum(), names))
     }
-    let Some(record) = registry.manifest(repository, digest)? else { return Ok(Err("a manifest is missing")) };
-    for blob in &record.blobs {
-        if registry.link(repository, blob)?.is_none() {
-            return Ok(Err(NO_LAYER));
-        }
-    }
-    Ok(Ok(record.blobs))
 }

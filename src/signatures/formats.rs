@@ -1,21 +1,31 @@
 //! The three forms of a signature in a layer: simple signing (cosign 2), a DSSE envelope (its attestations), and a Sigstore
 //! bundle with such an envelope (cosign 3).
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use base64::Engine as _;
 use flotilla_storage::{Algorithm, Digest};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::Statement;
+use super::predicate::time_of;
 use crate::documents::demand::APPROVAL;
 use crate::documents::signer::Signer;
+use crate::image::{Descriptor, Manifest};
+use crate::values::pem::BASE64;
+use crate::values::public_key::unsupported_method;
 
-/// The largest signature or attestation that is read, in bytes.
-pub(crate) const SIZE_MAX: u64 = 4 << 20;
+/// The largest signature or attestation that is read, in bytes. Base64 makes a statement a third larger.
+pub(crate) const SIZE_MAX: u64 = 48 << 20;
+
+/// The memory for verifying one, as a multiple of its size.
+pub(super) const VERIFY_MEMORY: usize = 2;
+
+/// The largest list of signatures or subjects in one, in bytes.
+const LIST_MAX: usize = 1 << 20;
 
 /// The most signatures that are read for one image.
 pub(crate) const COUNT_MAX: usize = 64;
@@ -31,31 +41,24 @@ const TYPE_HINTS: [&str; 2] = ["dev.sigstore.bundle.predicateType", "predicateTy
 /// The annotation of a layer with the signature of its content.
 const SIGNATURE: &str = "dev.cosignproject.cosign/signature";
 
-/// Where the usual predicates say when they were made: cosign's scan and custom types, SLSA 1 and 0.2, a verification summary,
-/// SPDX, CycloneDX, OpenVEX.
-const TIMES: [&str; 8] = [
-    "/metadata/scanFinishedOn",
-    "/Timestamp",
-    "/runDetails/metadata/finishedOn",
-    "/metadata/buildFinishedOn",
-    "/timeVerified",
-    "/creationInfo/created",
-    "/metadata/timestamp",
-    "/timestamp",
-];
+/// How the media type of a Sigstore bundle begins.
+const BUNDLE: &str = "application/vnd.dev.sigstore.bundle";
 
-/// A layer of a manifest that is attached to an image.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
+/// How the artifact types begin that signatures and signed statements have.
+const SIGNED_TYPES: [&str; 4] =
+    [BUNDLE, "application/vnd.dev.cosign.", "application/vnd.dsse.", "application/vnd.in-toto"];
+
+/// The artifact types that say nothing, because they are only that of the config.
+const VAGUE_TYPES: [&str; 3] = ["", "application/vnd.oci.empty.v1+json", "application/vnd.oci.image.config.v1+json"];
+
+/// A layer that is a signature.
+#[derive(Debug)]
 pub(crate) struct Layer {
-    media_type: String,
-    pub(crate) digest: Digest,
-    pub(crate) size: u64,
-    #[serde(default)]
-    annotations: Option<BTreeMap<String, String>>,
+    descriptor: Descriptor,
+    format: Format,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
     SimpleSigning,
     Envelope,
@@ -65,23 +68,20 @@ enum Format {
 
 /// The layers of a manifest that are signatures, the last one first. Only the manifest itself says what they are: the entry for it
 /// in an index often has another type.
-pub(crate) fn signatures_in(manifest: &[u8]) -> Vec<Layer> {
-    #[derive(Deserialize)]
-    struct Layered {
-        layers: Vec<Layer>,
-    }
-    let layers = serde_json::from_slice(manifest).map_or(Vec::new(), |Layered { layers }| layers);
-    layers.into_iter().rev().filter(|layer| layer.format().is_some()).collect()
+pub(crate) fn signatures_in(manifest: &Manifest) -> Vec<Layer> {
+    manifest.layers.iter().rev().filter_map(Layer::of).collect()
 }
 
 /// The config of a manifest that has signatures, unless it is larger than a signature may be.
-pub(crate) fn config_of_signature(manifest: &[u8]) -> Option<Digest> {
-    #[derive(Deserialize)]
-    struct Configured {
-        config: Layer,
-    }
-    let Configured { config } = serde_json::from_slice(manifest).ok()?;
+pub(crate) fn config_of_signature(manifest: &Manifest) -> Option<Digest> {
+    let config = manifest.config.as_ref()?;
     (config.size <= SIZE_MAX && !signatures_in(manifest).is_empty()).then_some(config.digest)
+}
+
+/// Whether a referrer of this artifact type is a signature: `None` if the type does not say.
+pub(super) fn is_signed_type(artifact_type: Option<&str>) -> Option<bool> {
+    let artifact_type = artifact_type.filter(|kind| !VAGUE_TYPES.contains(kind))?;
+    Some(SIGNED_TYPES.iter().any(|known| artifact_type.starts_with(known)) && !artifact_type.contains("artifact.sbom"))
 }
 
 /// Whether annotations say that a statement has another type.
@@ -95,60 +95,78 @@ pub(super) fn hint<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a St
 }
 
 impl Layer {
-    fn format(&self) -> Option<Format> {
-        match self.media_type.as_str() {
-            "application/vnd.dev.cosign.simplesigning.v1+json" => Some(Format::SimpleSigning),
-            "application/vnd.dsse.envelope.v1+json" => Some(Format::Envelope),
-            "application/jose+json" | "application/cose" => Some(Format::Notation),
-            other => other.starts_with("application/vnd.dev.sigstore.bundle").then_some(Format::Bundle),
-        }
+    fn of(descriptor: &Descriptor) -> Option<Self> {
+        let format = match descriptor.media_type.as_str() {
+            "application/vnd.dev.cosign.simplesigning.v1+json" => Format::SimpleSigning,
+            "application/vnd.dsse.envelope.v1+json" => Format::Envelope,
+            "application/jose+json" | "application/cose" => Format::Notation,
+            other if other.starts_with(BUNDLE) => Format::Bundle,
+            // cosign only looks at the annotation.
+            _ if !descriptor.annotation(SIGNATURE).is_empty() => Format::SimpleSigning,
+            _ => return None,
+        };
+        Some(Self { descriptor: descriptor.clone(), format })
     }
 
-    fn signature(&self) -> &str {
-        self.annotations.as_ref().and_then(|all| all.get(SIGNATURE)).map_or("", String::as_str)
+    pub(crate) fn digest(&self) -> Digest {
+        self.descriptor.digest
+    }
+
+    /// Its size in bytes, according to its manifest.
+    pub(crate) fn size(&self) -> u64 {
+        self.descriptor.size
+    }
+
+    /// Whether any key could verify it.
+    pub(super) fn is_supported(&self) -> bool {
+        self.format != Format::Notation
     }
 
     pub(super) fn hints_otherwise(&self, kind: &str) -> bool {
-        hints_otherwise(self.annotations.iter().flatten(), kind)
+        hints_otherwise(&self.descriptor.annotations, kind)
     }
 
-    /// A hash of everything besides the keys that [`Layer::verify`] depends on.
-    pub(super) fn identity(&self) -> Digest {
-        let parts = format!("{} {:?} {}", self.digest, self.media_type, self.signature());
+    /// A hash of everything that [`Layer::verify`] depends on.
+    pub(super) fn identity(&self, signers: &[Arc<Signer>]) -> Digest {
+        let signers: Vec<_> = signers.iter().map(|signer| (&signer.name, signer.key.fingerprint())).collect();
+        let parts =
+            format!("{} {:?} {:?} {signers:?}", self.digest(), self.format, self.descriptor.annotation(SIGNATURE));
         Digest::of(Algorithm::Sha256, parts.as_bytes())
     }
 
-    /// Reads the statement in the content of this layer, and finds out which signers have signed it.
+    /// Reads the statement in the content of this layer, and finds out which of these signers have signed it.
     ///
     /// # Errors
     /// Why it is not a statement.
     pub(super) fn verify(&self, content: &[u8], signers: &[Arc<Signer>]) -> Result<Statement, String> {
-        match self.format() {
-            Some(Format::SimpleSigning) => simple_signing(content, self.signature(), signers),
-            Some(Format::Envelope) => parsed::<Envelope>(content)?.open(signers),
-            Some(Format::Bundle) => {
-                let envelope = parsed::<Bundle>(content)?.dsse_envelope;
+        match self.format {
+            Format::SimpleSigning => simple_signing(content, self.descriptor.annotation(SIGNATURE), signers),
+            Format::Envelope => parsed::<Envelope<'_>>(content)?.open(signers),
+            Format::Bundle => {
+                let envelope = parsed::<Bundle<'_>>(content)?.dsse_envelope;
                 envelope.ok_or("the bundle signs a file, not an image: use `cosign sign`")?.open(signers)
             }
-            Some(Format::Notation) | None => {
-                Err("Notation signatures are not supported: also sign with cosign".to_owned())
-            }
+            Format::Notation => Err("Notation signatures are not supported: also sign with cosign".to_owned()),
         }
     }
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Bundle {
-    dsse_envelope: Option<Envelope>,
+struct Bundle<'a> {
+    #[serde(borrow, alias = "dsse_envelope")]
+    dsse_envelope: Option<Envelope<'a>>,
 }
 
+/// Its large parts are borrowed: an SBOM can have tens of megabytes.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Envelope {
+struct Envelope<'a> {
+    #[serde(alias = "payload_type")]
     payload_type: String,
-    payload: String,
-    signatures: Vec<EnvelopeSignature>,
+    #[serde(borrow)]
+    payload: Cow<'a, str>,
+    signatures: &'a RawValue,
 }
 
 #[derive(Deserialize)]
@@ -158,11 +176,12 @@ struct EnvelopeSignature {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct InToto {
-    subject: Vec<InTotoSubject>,
+struct InToto<'a> {
+    subject: &'a RawValue,
+    #[serde(alias = "predicate_type")]
     predicate_type: String,
-    #[serde(default)]
-    predicate: Value,
+    #[serde(borrow)]
+    predicate: Option<&'a RawValue>,
 }
 
 #[derive(Deserialize)]
@@ -170,52 +189,88 @@ struct InTotoSubject {
     digest: BTreeMap<String, String>,
 }
 
-impl Envelope {
+/// Early releases of cosign wrote these names with capitals. Like `cosign verify`, this ignores the type.
+#[derive(Deserialize)]
+struct SimpleSigning {
+    #[serde(alias = "Critical")]
+    critical: Critical,
+}
+
+#[derive(Deserialize)]
+struct Critical {
+    #[serde(alias = "Image")]
+    image: SignedImage,
+}
+
+#[derive(Deserialize)]
+struct SignedImage {
+    #[serde(rename = "docker-manifest-digest", alias = "Docker-manifest-digest")]
+    digest: String,
+}
+
+impl Envelope<'_> {
     fn open(self, signers: &[Arc<Signer>]) -> Result<Statement, String> {
         let Self { payload_type, payload, signatures } = self;
         if payload_type != "application/vnd.in-toto+json" {
             return Err("the envelope does not contain an in-toto statement".to_owned());
         }
-        let payload = decoded(&payload)?;
-        // What DSSE signs («pre-authentication encoding»).
-        let message =
-            [format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), payload.len()).as_bytes(), &payload].concat();
+        let signatures: Vec<EnvelopeSignature> = list(signatures)?;
         let signatures: Vec<_> =
             signatures.iter().take(SIGNATURES_MAX).filter_map(|one| decoded(&one.sig).ok()).collect();
-        let InToto { subject, predicate_type, predicate } = parsed(&payload)?;
-        let digests = subject.iter().flat_map(|subject| &subject.digest);
-        let time = TIMES.iter().find_map(|place| predicate.pointer(place)?.as_str()?.parse::<jiff::Timestamp>().ok());
+        // What DSSE signs («pre-authentication encoding»).
+        let mut message = decoded(&payload)?;
+        let head = format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), message.len());
+        message.reserve_exact(head.len());
+        message.splice(..0, head.bytes());
+        let InToto { subject, predicate_type, predicate } = parsed(&message[head.len()..])?;
+        let subjects: Vec<InTotoSubject> = list(subject)?;
+        let digests = subjects.iter().flat_map(|subject| &subject.digest);
         Ok(Statement {
-            signers: who_signed(&message, &signatures, signers),
             subjects: digests
                 .filter_map(|(kind, hex)| format!("{kind}:{hex}").parse().ok())
                 .take(SUBJECTS_MAX)
                 .collect(),
             kind: predicate_type.chars().take(TYPE_MAX).collect(),
-            time_ms: time.and_then(|time| time.as_millisecond().try_into().ok()),
+            time_ms: predicate.and_then(time_of).and_then(|time| time.as_millisecond().try_into().ok()),
+            ..signed(&message, &signatures, signers)
         })
     }
 }
 
 fn simple_signing(payload: &[u8], signature: &str, signers: &[Arc<Signer>]) -> Result<Statement, String> {
-    let critical = &parsed::<Value>(payload)?["critical"];
-    if critical["type"] != "cosign container image signature" {
-        return Err("its payload is not that of `cosign sign`".to_owned());
-    }
-    let subject = critical["image"]["docker-manifest-digest"].as_str().and_then(|digest| digest.parse().ok());
-    let signers = who_signed(payload, &[decoded(signature)?], signers);
-    Ok(Statement { signers, subjects: Vec::from_iter(subject), kind: APPROVAL.to_owned(), time_ms: None })
+    let SimpleSigning { critical } = parsed(payload).map_err(|_| "its payload is not that of `cosign sign`")?;
+    let subjects = Vec::from_iter(critical.image.digest.parse().ok());
+    Ok(Statement { subjects, kind: APPROVAL.to_owned(), ..signed(payload, &[decoded(signature)?], signers) })
 }
 
-fn who_signed(message: &[u8], signatures: &[Vec<u8>], signers: &[Arc<Signer>]) -> Vec<String> {
+/// A statement that only says who has signed it.
+fn signed(message: &[u8], signatures: &[Vec<u8>], signers: &[Arc<Signer>]) -> Statement {
     let signed = signers.iter().filter(|signer| signatures.iter().any(|one| signer.key.verifies(message, one)));
-    signed.map(|signer| signer.name.clone()).collect()
+    let signers: Vec<String> = signed.map(|signer| signer.name.clone()).collect();
+    let perhaps_made_with = signatures.first().filter(|_| signers.is_empty()).map(|first| unsupported_method(first));
+    Statement { signers, perhaps_made_with, ..Statement::default() }
 }
 
-fn parsed<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
+fn list<'a, T: Deserialize<'a>>(json: &'a RawValue) -> Result<Vec<T>, String> {
+    if json.get().len() > LIST_MAX {
+        return Err("it has too many signatures or subjects".to_owned());
+    }
+    parsed(json.get().as_bytes())
+}
+
+fn parsed<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(json).map_err(|error| format!("it is malformed: {:.200}", error.to_string()))
 }
 
+/// Reads base64 as the tools write it: in either alphabet, with or without padding and line breaks.
 fn decoded(text: &str) -> Result<Vec<u8>, String> {
-    BASE64_STANDARD.decode(text).map_err(|_| "it is malformed: invalid base64".to_owned())
+    let standard = || {
+        let letters = text.bytes().filter(|letter| !letter.is_ascii_whitespace());
+        Vec::from_iter(letters.map(|letter| match letter {
+            b'-' => b'+',
+            b'_' => b'/',
+            other => other,
+        }))
+    };
+    BASE64.decode(text).or_else(|_| BASE64.decode(standard())).map_err(|_| "it is malformed: invalid base64".to_owned())
 }

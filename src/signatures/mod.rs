@@ -4,6 +4,7 @@
 //! said about which images, and by which signers. No key is ever taken from a signature.
 
 pub(crate) mod formats;
+mod predicate;
 pub(crate) mod search;
 
 use std::sync::Arc;
@@ -13,7 +14,6 @@ use flotilla_storage::Digest;
 use quick_cache::sync::Cache;
 
 use crate::documents::demand::{APPROVAL, Demand};
-use crate::documents::signer::Signer;
 use crate::timestamp::{self, rfc3339};
 
 /// How many verified signatures are remembered.
@@ -23,10 +23,12 @@ const VERIFIED_MAX: usize = 10_000;
 const CLOCK_AHEAD: Duration = Duration::from_secs(10 * 60);
 
 /// What somebody has signed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Statement {
     /// The signers whose key verifies it.
     pub(crate) signers: Vec<String>,
+    /// If there is none: a method that cannot be verified, but whose signatures look like this one.
+    pub(crate) perhaps_made_with: Option<&'static str>,
     /// The manifests that it is about.
     pub(crate) subjects: Vec<Digest>,
     /// The type of its predicate.
@@ -42,7 +44,10 @@ impl Statement {
     /// Why it does not.
     pub(crate) fn check(&self, subject: &Digest, demand: &Demand, now_ms: u64) -> Result<(), String> {
         if !self.signers.iter().any(|signer| demand.signers.contains(signer)) {
-            return Err(format!("it was not made with the key of {}", demand.signers.join(" or ")));
+            let method =
+                self.perhaps_made_with.map(|method| format!(", or it uses {method}, which cannot be verified"));
+            let signers = demand.signers.join(" or ");
+            return Err(format!("it was not made with the key of {signers}{}", method.unwrap_or_default()));
         }
         if !self.subjects.contains(subject) {
             return Err("it is about another image".to_owned());
@@ -51,7 +56,7 @@ impl Statement {
             let reason = if demand.kind == APPROVAL {
                 "an attestation does not approve an image"
             } else {
-                "it has another type"
+                "it is not an attestation of this type"
             };
             return Err(reason.to_owned());
         }
@@ -76,21 +81,11 @@ pub(crate) enum Proof {
     Undecided(String),
 }
 
-/// The signers at one revision, and what their keys have verified.
-pub(crate) struct Signers {
-    pub(crate) all: Vec<Arc<Signer>>,
-    /// By a hash of the layer's descriptor.
-    verified: Cache<Digest, Result<Arc<Statement>, String>>,
-}
+/// The results of verifications, by a hash of the layer and the keys. They stay valid whatever documents change.
+pub(crate) struct Verified(Cache<Digest, Result<Arc<Statement>, String>>);
 
-impl Signers {
-    pub(crate) fn new(all: Vec<Arc<Signer>>) -> Self {
-        Self { all, verified: Cache::new(VERIFIED_MAX) }
-    }
-}
-
-impl Default for Signers {
+impl Default for Verified {
     fn default() -> Self {
-        Self::new(Vec::new())
+        Self(Cache::new(VERIFIED_MAX))
     }
 }

@@ -2,31 +2,32 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_raft::{ManifestRecord, Registry, RepositoryName, Tag};
+use flotilla_raft::{Referrer, Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 
-use super::formats::{COUNT_MAX, Layer, SIZE_MAX, hint, hints_otherwise, signatures_in};
-use super::{Signers, Statement};
+use super::formats::{COUNT_MAX, Layer, SIZE_MAX, VERIFY_MEMORY, hint, is_signed_type, signatures_in};
+use super::{Statement, Verified};
 use crate::documents::demand::APPROVAL;
+use crate::documents::signer::Signer;
 use crate::http::memory::Share;
+use crate::image::{Companion, ImageGraph, Manifest};
 
-/// The most referrers among which the newest are chosen.
-const REFERRERS_MAX: usize = 10_000;
+/// The memory for reading a manifest, as a multiple of its size.
+const MANIFEST_MEMORY: usize = 12;
 
 /// For how many kinds of statements the newest referrers are fetched.
 const KINDS_MAX: usize = 4;
 
 /// Reads content that is not part of the state, but a file on some nodes.
 pub(crate) trait Files {
-    /// The bytes, and the memory for parsing them. Blocks.
+    /// The bytes, and `factor` times as much memory for parsing them. Blocks.
     ///
     /// # Errors
     /// Why they cannot be read in time.
-    fn read(&self, digest: &Digest, size: u64) -> Result<(Bytes, Share), String>;
+    fn read(&self, digest: &Digest, size: u64, factor: usize) -> Result<(Bytes, Share), String>;
 }
 
 /// A signature that was found.
@@ -44,26 +45,52 @@ pub(crate) enum Unusable {
     Unread(String),
 }
 
-/// The referrers that a search for any kind may read. Blocks.
+/// What a referrer says about itself. Nobody has signed that, so it only decides what is read first.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Claim {
+    /// `None` if its type does not say.
+    is_signature: Option<bool>,
+    /// The type of its statement.
+    kind: Option<String>,
+}
+
+impl Claim {
+    fn of(referrer: &Referrer) -> Self {
+        let kind = hint(referrer.annotations.iter().map(|(name, hint)| (name, hint))).cloned();
+        Self { is_signature: is_signed_type(referrer.artifact_type.as_deref()), kind }
+    }
+
+    /// When to read it in a search for a kind of statement, from 0 to 3.
+    fn turn(&self, wanted: &str) -> usize {
+        match (self.is_signature, &self.kind) {
+            (Some(false), _) => 3,
+            (_, Some(kind)) if kind != wanted => 2,
+            (None, None) => 1,
+            _ => 0,
+        }
+    }
+}
+
+/// The referrers of a manifest, the newest first.
+fn referrers(images: ImageGraph<'_>, subject: &Digest) -> Result<Vec<(Digest, Claim)>, StorageError> {
+    let mut found = Vec::new();
+    for (digest, claim) in images.referrers(subject, |digest, referrer| (digest, Claim::of(&referrer)))? {
+        found.extend(images.record(&digest)?.map(|record| (record.revision, digest, claim)));
+    }
+    found.sort_by_key(|(revision, digest, _)| (Reverse(*revision), *digest));
+    Ok(found.into_iter().map(|(_, digest, claim)| (digest, claim)).collect())
+}
+
+/// The referrers that a search for any kind may need. Blocks.
 ///
 /// # Errors
 /// Damaged data.
-pub(crate) fn newest_of_each_kind(
-    registry: &Registry,
-    repository: &RepositoryName,
-    subject: &Digest,
-) -> Result<BTreeSet<Digest>, StorageError> {
-    let (mut listed, mut found, mut counts) = (Vec::new(), Vec::new(), HashMap::new());
-    registry.referrers(repository, subject, None, |digest, referrer| {
-        listed.push((digest, hint(referrer.annotations.iter().map(|(name, hint)| (name, hint))).cloned()));
-        if listed.len() < REFERRERS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    for (digest, kind) in listed {
-        found.extend(registry.manifest(repository, &digest)?.map(|record| (Reverse(record.revision), digest, kind)));
-    }
-    found.sort();
-    let newest = found.into_iter().filter_map(|(_, digest, kind)| {
-        let count = counts.entry(kind).and_modify(|count| *count += 1).or_insert(1);
+pub(crate) fn newest_of_each_kind(images: ImageGraph<'_>, subject: &Digest) -> Result<BTreeSet<Digest>, StorageError> {
+    let (mut found, mut counts) = (referrers(images, subject)?, HashMap::new());
+    // Images are checked for an approval more often than for anything else.
+    found.sort_by_key(|(_, claim)| claim.turn(APPROVAL));
+    let newest = found.into_iter().filter_map(|(digest, claim)| {
+        let count = counts.entry(claim).and_modify(|count| *count += 1).or_insert(1);
         (*count <= COUNT_MAX).then_some(digest)
     });
     Ok(newest.take(KINDS_MAX * COUNT_MAX).collect())
@@ -73,7 +100,9 @@ pub(crate) fn newest_of_each_kind(
 pub(crate) struct SignatureSearch<'a> {
     pub(crate) registry: &'a Registry,
     pub(crate) revision: u64,
-    pub(crate) signers: &'a Signers,
+    /// The signers whose keys are tried.
+    pub(crate) signers: &'a [Arc<Signer>],
+    pub(crate) verified: &'a Verified,
     pub(crate) files: &'a dyn Files,
     pub(crate) repository: &'a RepositoryName,
 }
@@ -90,13 +119,21 @@ impl SignatureSearch<'_> {
         kind: &str,
         mut is_enough: impl FnMut(Attached) -> bool,
     ) -> Result<bool, StorageError> {
-        let (mut seen, mut left) = (HashSet::new(), COUNT_MAX);
-        let (likely, unlikely) = self.referrers(subject, kind)?;
-        let tags = if kind == APPROVAL { [".sig", "", ".att"] } else { [".att", "", ".sig"] };
+        let (mut turns, mut seen, mut left) = (<[Vec<Digest>; 4]>::default(), HashSet::new(), COUNT_MAX);
+        let listed = referrers(self.images(), subject)?;
+        for (digest, claim) in &listed {
+            let turn = &mut turns[claim.turn(kind)];
+            turn.extend((turn.len() < COUNT_MAX).then_some(*digest));
+        }
+        let [mut first, vague, unlikely, others] = turns;
+        let mut tags = [Companion::Signatures, Companion::Referrers, Companion::Attestations];
+        if kind != APPROVAL {
+            tags.reverse();
+        }
         // The tags are only looked up if the referrers are not enough, but a flood of referrers must not hide them.
-        let (first, rest) = likely.split_at(likely.len().min(COUNT_MAX / 2));
-        let groups = std::iter::once(Ok(first.to_vec())).chain(tags.iter().map(|suffix| self.tagged(subject, suffix)));
-        for group in groups.chain([Ok(rest.to_vec()), Ok(unlikely)]) {
+        let rest = first.split_off(first.len().min(COUNT_MAX / 2));
+        let tagged = tags.into_iter().map(|tag| self.tagged(subject, tag, &listed));
+        for group in std::iter::once(Ok(first)).chain(tagged).chain([rest, vague, unlikely, others].map(Ok)) {
             for manifest in group?.into_iter().filter(|manifest| seen.insert(*manifest)) {
                 let mut layers = match self.layers(&manifest)? {
                     Ok(layers) => layers,
@@ -105,15 +142,15 @@ impl SignatureSearch<'_> {
                         Vec::new()
                     }
                 };
-                layers.sort_by_key(|layer| layer.hints_otherwise(kind));
+                layers.sort_by_key(|layer| (!layer.is_supported(), layer.hints_otherwise(kind)));
                 for layer in layers.iter().take(left) {
                     if is_enough(Attached { manifest, statement: self.statement(layer)? }) {
                         return Ok(true);
                     }
                 }
-                left = left.saturating_sub(layers.len().max(1));
+                left = left.saturating_sub(layers.iter().filter(|layer| layer.is_supported()).count());
                 if left == 0 {
-                    let reason = format!("only {COUNT_MAX} signatures and other attachments of an image are read");
+                    let reason = format!("only {COUNT_MAX} signatures and attestations of an image are read");
                     return Ok(is_enough(Attached { manifest, statement: Err(Unusable::Invalid(reason)) }));
                 }
             }
@@ -121,75 +158,68 @@ impl SignatureSearch<'_> {
         Ok(false)
     }
 
-    /// The referrers that may be of this kind, and the others, the newest first.
-    fn referrers(&self, subject: &Digest, kind: &str) -> Result<(Vec<Digest>, Vec<Digest>), StorageError> {
-        let (mut listed, mut found) = (Vec::new(), Vec::new());
-        self.registry.referrers(self.repository, subject, None, |digest, referrer| {
-            listed.push((hints_otherwise(referrer.annotations.iter().map(|(name, hint)| (name, hint)), kind), digest));
-            if listed.len() < REFERRERS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
-        for (is_unlikely, digest) in listed {
-            found.extend(self.record(&digest)?.map(|record| (Reverse(record.revision), is_unlikely, digest)));
+    fn images(&self) -> ImageGraph<'_> {
+        ImageGraph::new(self.registry, self.repository).at(self.revision)
+    }
+
+    /// The manifest under a tag for `subject`. For an index of referrers, the newest of its entries that are not `listed`.
+    fn tagged(
+        &self,
+        subject: &Digest,
+        tag: Companion,
+        listed: &[(Digest, Claim)],
+    ) -> Result<Vec<Digest>, StorageError> {
+        let images = self.images();
+        let Some(found) = images.companion(subject, tag)? else { return Ok(Vec::new()) };
+        if tag != Companion::Referrers {
+            return Ok(vec![found]);
         }
-        found.sort();
-        let those = |unlikely| found.iter().filter(|one| one.1 == unlikely).map(|one| one.2).take(COUNT_MAX).collect();
-        Ok((those(false), those(true)))
-    }
-
-    /// The manifest under a tag for `subject`. Without a suffix, that is an index of referrers: then those.
-    fn tagged(&self, subject: &Digest, suffix: &str) -> Result<Vec<Digest>, StorageError> {
-        let Some(tag) = Tag::companion(subject, suffix) else { return Ok(Vec::new()) };
-        let version = self.registry.tag_at(self.repository, &tag, self.revision)?;
-        Ok(match version.and_then(|(_, version)| version.digest) {
-            Some(index) if suffix.is_empty() => {
-                self.record(&index)?.map_or(Vec::new(), |index| index.manifests.into_iter().rev().collect())
-            }
-            found => Vec::from_iter(found),
-        })
-    }
-
-    fn record(&self, digest: &Digest) -> Result<Option<ManifestRecord>, StorageError> {
-        Ok(self.registry.manifest(self.repository, digest)?.filter(|record| record.revision <= self.revision))
+        let Some(index) = images.record(&found)? else { return Ok(Vec::new()) };
+        let listed: HashSet<&Digest> = listed.iter().map(|(digest, _)| digest).collect();
+        Ok(images.entries(&index)?.into_iter().rev().filter(|entry| !listed.contains(entry)).take(COUNT_MAX).collect())
     }
 
     fn layers(&self, manifest: &Digest) -> Result<Result<Vec<Layer>, Unusable>, StorageError> {
-        let Some(record) = self.record(manifest)? else { return Ok(Ok(Vec::new())) };
-        self.with_content(manifest, record.size, signatures_in)
+        let Some(record) = self.images().record(manifest)? else { return Ok(Ok(Vec::new())) };
+        let read = |content: &[u8]| signatures_in(&Manifest::read(content));
+        Ok(self.with_content(manifest, self.registry.body(manifest)?, record.size, MANIFEST_MEMORY, read))
     }
 
     fn statement(&self, layer: &Layer) -> Result<Result<Arc<Statement>, Unusable>, StorageError> {
         // Before the cache, so that a node that has verified it elsewhere decides like the others.
-        let link = self.registry.link(self.repository, &layer.digest)?.filter(|link| link.revision <= self.revision);
-        let size = link.as_ref().map_or(layer.size, |link| link.size);
+        let digest = layer.digest();
+        let link = self.registry.link(self.repository, &digest)?.filter(|link| link.revision <= self.revision);
+        let size = link.as_ref().map_or(layer.size(), |link| link.size);
         if size > SIZE_MAX {
             return Ok(Err(Unusable::Invalid(format!("it is larger than {} MiB", SIZE_MAX >> 20))));
         }
         if link.is_none() {
-            return Ok(Err(Unusable::Unread(format!("the blob {} is not in {}", layer.digest, self.repository))));
+            return Ok(Err(Unusable::Unread(format!("the blob {digest} is not in {}", self.repository))));
         }
-        let identity = layer.identity();
-        if let Some(known) = self.signers.verified.get(&identity) {
-            return Ok(known.map_err(Unusable::Invalid));
-        }
-        let verify = |content: &[u8]| layer.verify(content, &self.signers.all).map(Arc::new);
-        Ok(self.with_content(&layer.digest, size, verify)?.and_then(|verified| {
-            self.signers.verified.insert(identity, verified.clone());
-            verified.map_err(Unusable::Invalid)
-        }))
+        let body = self.registry.body(&digest)?;
+        let verify = |content: &[u8]| layer.verify(content, self.signers).map(Arc::new);
+        // The pods of a rollout wait for one verification, which takes long for a large statement.
+        let verified = self.verified.0.get_or_insert_with(&layer.identity(self.signers), || {
+            self.with_content(&digest, body, size, VERIFY_MEMORY, verify)
+        });
+        Ok(verified.and_then(|verified| verified.map_err(Unusable::Invalid)))
     }
 
+    /// Reads content from `body` if that is in the state, and else from its file.
     fn with_content<T>(
         &self,
         digest: &Digest,
+        body: Option<Bytes>,
         size: u64,
+        factor: usize,
         read: impl FnOnce(&[u8]) -> T,
-    ) -> Result<Result<T, Unusable>, StorageError> {
-        Ok(match self.registry.body(digest)? {
-            Some(body) => Ok(read(&body)),
-            None => match self.files.read(digest, size) {
-                Ok((body, _memory)) => Ok(read(&body)),
-                Err(reason) => Err(Unusable::Unread(format!("{digest} cannot be read: {reason}"))),
-            },
-        })
+    ) -> Result<T, Unusable> {
+        if let Some(body) = body {
+            return Ok(read(&body));
+        }
+        match self.files.read(digest, size, factor) {
+            Ok((body, _memory)) => Ok(read(&body)),
+            Err(reason) => Err(Unusable::Unread(format!("{digest} cannot be read: {reason}"))),
+        }
     }
 }

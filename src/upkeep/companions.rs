@@ -5,9 +5,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::Upkeep;
 use super::in_use::InUse;
-
-/// The suffixes with which cosign attaches signatures, attestations and SBOMs.
-const SUFFIXES: [&str; 3] = ["sig", "att", "sbom"];
+use crate::image::{Companion, ImageGraph};
 
 /// What a tag is for. Tags only compete for a place among the newest with others of their role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,17 +31,18 @@ impl Upkeep {
     ) -> Result<TagRole, StorageError> {
         let Some(image) = tag.companion_of() else { return Ok(TagRole::Release) };
         let registry = self.consensus.registry();
+        let images = ImageGraph::new(registry, repository);
         // cosign can put signatures into another repository, and a cached index names platforms that are not here yet.
         if in_use.holds_signatures(repository)
             || in_use.has_digest(repository, &image)
             || registry.manifest_exists(&image)?
-            || registry.is_in_index(repository, &image)?
+            || images.is_listed(&image)?
         {
             return Ok(TagRole::Companion);
         }
-        let is_attachment = match tag.as_str().split_once('.') {
-            Some((_, suffix)) => SUFFIXES.contains(&suffix),
-            None => self.is_index_of_referrers(repository, digest)?,
+        let is_attachment = match Companion::of(tag) {
+            Some(Companion::Referrers) => images.is_index_of_referrers(digest)?,
+            kind => kind.is_some(),
         };
         Ok(if is_attachment { TagRole::Orphan } else { TagRole::Lookalike })
     }
@@ -55,19 +54,5 @@ impl Upkeep {
         let arrived_ms = moved_ms.saturating_add(rules.garbage_grace_ms());
         let due_ms = rules.untagged_due_ms(repository, moved_ms).map(|due_ms| due_ms.max(arrived_ms));
         due_ms.is_some_and(|due_ms| due_ms <= self.consensus.now_ms())
-    }
-
-    fn is_index_of_referrers(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
-        let registry = self.consensus.registry();
-        // An image has at least a config.
-        let Some(index) = registry.manifest(repository, digest)?.filter(|record| record.blobs.is_empty()) else {
-            return Ok(false);
-        };
-        for child in &index.manifests {
-            if registry.manifest(repository, child)?.is_some_and(|child| child.subject.is_none()) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 }

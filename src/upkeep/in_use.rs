@@ -11,6 +11,7 @@ use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
+use crate::image::ImageGraph;
 use crate::kubernetes::Age;
 
 /// How often to check whether something deletes images, so that the permissions in Kubernetes matter.
@@ -31,6 +32,8 @@ pub(super) struct ListPermissions {
 pub(crate) struct InUse {
     tags: HashSet<(RepositoryName, Tag)>,
     digests: HashSet<(RepositoryName, Digest)>,
+    /// The indexes whose signatures cover some of these digests.
+    signing: HashSet<(RepositoryName, Digest)>,
     /// The repositories of signers. The images that their signatures belong to are elsewhere.
     signatures: HashSet<RepositoryName>,
     /// When Kubernetes was asked, by the cluster's clock. Pods that were created later may be missing.
@@ -67,17 +70,39 @@ impl InUse {
         !self.tags.is_empty() && self.tags.contains(&(repository.clone(), tag.clone()))
     }
 
-    /// The manifests of these images, with those of each platform.
+    /// The manifests that belong to these images, and the indexes whose signatures cover them.
     pub(crate) fn manifests(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
         let mut manifests = self.digests.clone();
         for (repository, tag) in &self.tags {
             manifests.extend(registry.tag(repository, tag)?.map(|record| (repository.clone(), record.digest)));
         }
         for (repository, digest) in manifests.clone() {
-            let children = registry.manifest(&repository, &digest)?.map(|record| record.manifests).unwrap_or_default();
-            manifests.extend(children.into_iter().map(|child| (repository.clone(), child)));
+            if !registry.repository_exists(&repository)? {
+                continue;
+            }
+            let images = ImageGraph::new(registry, &repository);
+            let mut needed = images.whole([digest])?;
+            for index in images.signed_containers(digest)? {
+                needed.push(index);
+                needed.extend(images.whole(images.attachments(&index)?)?);
+            }
+            manifests.extend(needed.into_iter().map(|part| (repository.clone(), part)));
         }
         Ok(manifests)
+    }
+
+    /// Finds the indexes for [`InUse::needs_signatures_of`]. Blocks.
+    fn with_signing(mut self, registry: &Registry) -> Result<Self, StorageError> {
+        for (repository, digest) in &self.digests {
+            let indexes = ImageGraph::new(registry, repository).signed_containers(*digest)?;
+            self.signing.extend(indexes.into_iter().map(|index| (repository.clone(), index)));
+        }
+        Ok(self)
+    }
+
+    /// Whether an image in use is named by the digest of its platform, and depends on the signatures of this index.
+    pub(super) fn needs_signatures_of(&self, repository: &RepositoryName, index: &Digest) -> bool {
+        !self.signing.is_empty() && self.signing.contains(&(repository.clone(), *index))
     }
 
     pub(super) fn has_digest(&self, repository: &RepositoryName, digest: &Digest) -> bool {
@@ -123,10 +148,11 @@ impl Upkeep {
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
         let listed_ms = Some(self.consensus.now_ms().saturating_sub(found.began.elapsed().as_millis() as u64));
         let in_use = blocking(move || {
-            let rules = documents.settings(&registry).map(|settings| ImageRules::of(&settings));
-            rules.map(|rules| InUse { signatures, listed_ms, ..InUse::of(&found.images.references, &rules) })
+            let rules = ImageRules::of(&*documents.settings(&registry)?);
+            let in_use = InUse { signatures, listed_ms, ..InUse::of(&found.images.references, &rules) };
+            Ok::<_, CollectError>(in_use.with_signing(&registry)?)
         });
-        Ok(in_use.await??)
+        in_use.await?
     }
 
     /// Why this node may delete images that run in Kubernetes; `None` if it does not.

@@ -18,6 +18,7 @@ use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
 use crate::documents::in_force::Versioned;
 use crate::documents::retention::{Kept, RetentionRules};
+use crate::image::ImageGraph;
 use crate::peer_client::PeerError;
 
 /// Changed rules delete nothing by themselves before this time has passed, so that a mistake can be noticed.
@@ -83,6 +84,10 @@ impl Upkeep {
     /// Damaged data.
     pub(crate) async fn expired_tags(&self, limit: usize) -> Result<Expired, CollectError> {
         let in_force = self.current_rules().await?;
+        // As a run does. Without a quorum, the plan only lacks the pulls of the last minute.
+        if self.consensus.quorum_reachable() {
+            let _ = self.report_pulls().await;
+        }
         self.expired_by(in_force.content, limit).await
     }
 
@@ -297,7 +302,7 @@ impl Upkeep {
         Ok(kept.includes(tag, age) || self.was_pulled(repository, kept, digest, *moved_ms)?)
     }
 
-    /// Whether a rule keeps a manifest because it, or one of the children of an index, was pulled recently. Putting or
+    /// Whether a rule keeps a manifest because it, or one of the manifests below it, was pulled recently. Putting or
     /// moving a tag counts as well: `used_ms` is the time, in milliseconds since the Unix epoch.
     fn was_pulled(
         &self,
@@ -315,9 +320,8 @@ impl Upkeep {
         {
             return Ok(true);
         }
-        let manifest = registry.manifest(repository, digest)?;
-        for digest in std::iter::once(digest).chain(manifest.iter().flat_map(|manifest| &manifest.manifests)) {
-            if registry.pulled_ms(repository, digest)?.is_some_and(|pulled| is_recent(pulled, within + PULLS_LATE)) {
+        for digest in ImageGraph::new(registry, repository).digests(*digest)? {
+            if registry.pulled_ms(repository, &digest)?.is_some_and(|pulled| is_recent(pulled, within + PULLS_LATE)) {
                 return Ok(true);
             }
         }
@@ -338,16 +342,17 @@ impl Upkeep {
                 Some(kept) => self.was_pulled(repository, kept, &untagged.digest, untagged.since_ms)?,
                 None => false,
             };
-            let is_signature =
-                match consensus.registry().manifest(repository, &untagged.digest)?.and_then(|record| record.subject) {
-                    // A rollback may still bring its image back.
-                    Some(subject) => {
-                        in_use.holds_signatures(repository)
-                            || consensus.registry().former_manifest(repository, &subject)?.is_some()
-                    }
-                    None => false,
-                };
-            if !is_kept && !is_signature && !in_use.has_digest(repository, &untagged.digest) {
+            let is_signature = match ImageGraph::new(consensus.registry(), repository).subject_of(&untagged.digest)? {
+                // A rollback may still bring its image back.
+                Some(subject) => {
+                    in_use.holds_signatures(repository)
+                        || consensus.registry().former_manifest(repository, &subject)?.is_some()
+                }
+                None => false,
+            };
+            let runs = in_use.has_digest(repository, &untagged.digest)
+                || in_use.needs_signatures_of(repository, &untagged.digest);
+            if !is_kept && !is_signature && !runs {
                 found.push(untagged);
             }
         }
@@ -399,14 +404,10 @@ impl Upkeep {
             if registry.tags_of(repository, &digest, None, tags + 1)?.len() > tags {
                 continue;
             }
-            let Some(manifest) = registry.manifest(repository, &digest)? else { continue };
-            for child in &manifest.manifests {
-                let is_tagged = !registry.tags_of(repository, child, None, 1)?.is_empty();
-                if let Some(record) = registry.manifest(repository, child)?.filter(|_| !is_tagged) {
-                    unneeded.insert(*child, record);
-                }
+            for (part, record) in ImageGraph::new(registry, repository).manifests(digest)? {
+                let is_tagged = part != digest && !registry.tags_of(repository, &part, None, 1)?.is_empty();
+                unneeded.extend(record.filter(|_| !is_tagged).map(|record| (part, record)));
             }
-            unneeded.insert(digest, manifest);
         }
         for manifest in unneeded.into_values() {
             bytes += manifest.size;

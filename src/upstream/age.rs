@@ -1,15 +1,16 @@
 //! How long an upstream has had an image. New ones can be held back, because malicious images are usually found within
 //! days (`min_age`).
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
 use actix_web::http::StatusCode;
 use flotilla_storage::Digest;
 use serde::Deserialize;
 
-use super::attestations::attestations_in;
 use super::{Cached, Fetcher};
+use crate::blocking::blocking;
+use crate::image::{Descent, Manifest};
 use crate::oci::extract::Reference;
 use crate::remote::RemoteError;
 use crate::timestamp;
@@ -19,20 +20,6 @@ const DATED_BYTES: usize = 4 << 20;
 
 /// The most parts of an artifact, and images of an index, whose dates are read.
 const DATED_MAX: usize = 20;
-
-/// The parts of a manifest or an index that lead to a date.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Dated {
-    manifests: Vec<Part>,
-    config: Option<Part>,
-    layers: Vec<Part>,
-}
-
-#[derive(Deserialize)]
-struct Part {
-    digest: Digest,
-}
 
 /// The configuration of an image.
 #[derive(Default, Deserialize)]
@@ -59,7 +46,7 @@ impl Fetcher {
         cached: &Cached,
         reference: &Reference,
         digest: Digest,
-        manifest: &serde_json::Value,
+        manifest: &Manifest,
         previous: &[Digest],
     ) -> Result<(), RemoteError> {
         if cached.upstream.min_age.is_zero() {
@@ -69,11 +56,10 @@ impl Fetcher {
         if self.is_statement(cached, reference, digest, manifest).await? {
             return Ok(());
         }
-        let mut dated = Dated::deserialize(manifest).unwrap_or_default();
-        let attestations: HashMap<_, _> = attestations_in(manifest).into_iter().collect();
-        dated.manifests.retain(|image| !attestations.contains_key(&image.digest));
+        let attestations: HashSet<Digest> = manifest.attestations().map(|(attestation, _)| attestation).collect();
+        let images: Vec<_> = manifest.manifests.iter().filter(|image| !attestations.contains(&image.digest)).collect();
         let (mut newest, mut undated) = (None, None);
-        for image in dated.manifests.iter().filter(|image| !previous.contains(&image.digest)).take(DATED_MAX) {
+        for image in images.iter().filter(|image| !previous.contains(&image.digest)).take(DATED_MAX) {
             match self.uploaded_image(cached, &image.digest).await {
                 Ok(uploaded) => newest = newest.max(Some(uploaded)),
                 Err(problem) if problem.is_temporary() => return Err(problem),
@@ -84,12 +70,12 @@ impl Fetcher {
         }
         let uploaded = match newest {
             Some(newest) => newest,
-            None if !dated.manifests.iter().any(|image| previous.contains(&image.digest)) && undated.is_some() => {
+            None if !images.iter().any(|image| previous.contains(&image.digest)) && undated.is_some() => {
                 return undated.map_or(Ok(()), Err);
             }
             // An index with fewer images than before.
-            None if !dated.manifests.is_empty() => return Ok(()),
-            None => self.uploaded(cached, dated).await?,
+            None if !images.is_empty() => return Ok(()),
+            None => self.uploaded(cached, manifest).await?,
         };
         self.0.manifests.uploaded.insert((cached.repository.clone(), digest), uploaded);
         old_enough(cached, uploaded)
@@ -102,18 +88,28 @@ impl Fetcher {
     }
 
     async fn uploaded_image(&self, cached: &Cached, digest: &Digest) -> Result<SystemTime, RemoteError> {
-        let image = self.remote(cached)?.manifest(&Reference::Digest(*digest)).await?.body;
-        self.uploaded(cached, serde_json::from_slice(&image).unwrap_or_default()).await
+        let (mut descent, mut newest) = (Descent::new([*digest]), SystemTime::UNIX_EPOCH);
+        for _ in 0..DATED_MAX {
+            let Some(digest) = descent.next() else { break };
+            let body = self.remote(cached)?.manifest(&Reference::Digest(digest)).await?.body;
+            let manifest = blocking(move || Manifest::read(&body)).await?;
+            let added = descent.added();
+            descent.add(manifest.manifests.iter().filter(|entry| entry.attested().is_none()).map(|entry| entry.digest));
+            if descent.added() == added {
+                newest = newest.max(self.uploaded(cached, &manifest).await?);
+            }
+        }
+        Ok(newest)
     }
 
     /// When the newest part was uploaded.
-    async fn uploaded(&self, cached: &Cached, dated: Dated) -> Result<SystemTime, RemoteError> {
+    async fn uploaded(&self, cached: &Cached, dated: &Manifest) -> Result<SystemTime, RemoteError> {
         let unknown = || {
             let registry = cached.upstream.registry();
             let message = format!("cannot find out how long {registry} has had this image, which min_age requires");
             RemoteError::new(StatusCode::FORBIDDEN, message)
         };
-        let config = dated.config.ok_or_else(unknown)?;
+        let config = dated.config.as_ref().ok_or_else(unknown)?;
         let answer = self.remote(cached)?.blob(&config.digest, 0).await?;
         let mut newest = answer.modified;
         let config: Config =
@@ -131,7 +127,7 @@ impl Fetcher {
         if dated.layers.len() > DATED_MAX {
             return Err(unknown());
         }
-        for layer in dated.layers {
+        for layer in &dated.layers {
             let answer = self.remote(cached)?.blob(&layer.digest, 0).await?;
             newest = newest.max(Some(answer.modified.ok_or_else(unknown)?));
         }

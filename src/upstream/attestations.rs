@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use flotilla_raft::{RepositoryName, WholeState as _};
-use flotilla_storage::Digest;
+use flotilla_storage::{Digest, StorageError};
 use quick_cache::sync::Cache;
-use serde_json::Value;
 
 use super::running::RunningOnce;
-use super::stored::digest_in;
 use super::{Cached, Fetcher, RETRY_EVERY};
+use crate::blocking::blocking;
+use crate::image::{Descriptor, ImageGraph, Manifest};
 use crate::oci::extract::Reference;
 use crate::remote::RemoteError;
 
@@ -23,6 +23,9 @@ const RUNNING_MAX: usize = 400;
 
 /// The most attestations of an index, signatures of an attestation, and blobs of either that are fetched.
 const FETCHED_MAX: usize = 32;
+
+/// The most indexes with an image whose attestations are looked for.
+const INDEXES_MAX: usize = 8;
 
 /// How the types of layers begin that only say something about an image. No runtime unpacks them.
 const STATEMENTS: [&str; 4] = [
@@ -66,17 +69,22 @@ impl Fetcher {
     }
 
     async fn complete(&self, cached: &Cached, pulled: Digest) -> Result<(), RemoteError> {
-        let registry = self.0.consensus.registry();
-        let is_index =
-            registry.manifest(&cached.repository, &pulled)?.is_some_and(|record| !record.manifests.is_empty());
+        let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
+        let found = blocking(move || {
+            let images = ImageGraph::new(&registry, &repository);
+            let is_index = images.record(&pulled)?.is_some_and(|record| !record.manifests.is_empty());
+            Ok::<_, StorageError>((is_index, images.containers(pulled, INDEXES_MAX)?))
+        });
+        let (is_index, containers) = found.await??;
         // cosign signs the index, not its platforms.
-        let mut result = match self.wants_signatures()? && !registry.is_in_index(&cached.repository, &pulled)? {
-            true => self.signatures_of(cached, pulled).await,
+        let mut result = match self.wants_signatures()? && containers.is_empty() {
+            true => self.signatures_of(cached, pulled, cached.upstream.fresh_for).await,
             false => Ok(()),
         };
-        for index in if is_index { vec![pulled] } else { self.naming(cached, pulled).await? } {
-            let listed = attestations_in(&self.document(cached, &index).await?);
-            for (attestation, image) in listed.into_iter().take(FETCHED_MAX) {
+        let registry = self.0.consensus.registry();
+        for index in if is_index { vec![pulled] } else { containers } {
+            let listed: Vec<_> = self.document(cached, &index).await?.attestations().take(FETCHED_MAX).collect();
+            for (attestation, image) in listed {
                 if image == pulled || is_index && registry.manifest(&cached.repository, &image)?.is_some() {
                     result = result.and(self.fetch_signed(cached, attestation).await);
                 }
@@ -111,35 +119,25 @@ impl Fetcher {
         cached: &Cached,
         reference: &Reference,
         digest: Digest,
-        manifest: &Value,
+        manifest: &Manifest,
     ) -> Result<bool, RemoteError> {
-        let is_statement = |layer: &Value| {
-            layer["mediaType"].as_str().is_some_and(|kind| STATEMENTS.iter().any(|known| kind.starts_with(known)))
-        };
-        let has_statements =
-            manifest["layers"].as_array().is_some_and(|layers| !layers.is_empty() && layers.iter().all(is_statement));
-        if !has_statements || !manifest["manifests"].is_null() {
+        let is_statement = |layer: &Descriptor| STATEMENTS.iter().any(|known| layer.media_type.starts_with(known));
+        let has_statements = !manifest.layers.is_empty() && manifest.layers.iter().all(is_statement);
+        if !has_statements || !manifest.manifests.is_empty() {
             return Ok(false);
         }
         // Another node may have stored the image a moment ago.
         let _ = self.0.consensus.read_barrier().await;
         let subject = match reference {
             Reference::Tag(tag) => tag.companion_of(),
-            Reference::Digest(_) => digest_in(&manifest["subject"]["digest"]),
+            Reference::Digest(_) => manifest.subject.as_ref().map(|subject| subject.digest),
         };
         if let Some(subject) = subject
             && self.0.consensus.registry().manifest(&cached.repository, &subject)?.is_some()
         {
             return Ok(true);
         }
-        Ok(matches!(reference, Reference::Digest(_)) && !self.naming(cached, digest).await?.is_empty())
+        let images = ImageGraph::new(self.0.consensus.registry(), &cached.repository);
+        Ok(matches!(reference, Reference::Digest(_)) && images.is_listed(&digest)?)
     }
-}
-
-/// The attestations in an index, each with the image that it describes.
-pub(super) fn attestations_in(index: &Value) -> Vec<(Digest, Digest)> {
-    let pair = |entry: &Value| {
-        Some((digest_in(&entry["digest"])?, digest_in(&entry["annotations"]["vnd.docker.reference.digest"])?))
-    };
-    index["manifests"].as_array().into_iter().flatten().filter_map(pair).collect()
 }

@@ -6,13 +6,13 @@ use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Answer, Command, Outcome, RepositoryName, WholeState as _, actor};
+use flotilla_raft::{Answer, Command, Outcome, RepositoryName, WholeState as _, actor, level};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::{Cached, Fetcher, UPSTREAM_ACTOR};
 use crate::blocking::blocking;
-use crate::oci::manifests::FETCHED_LEVEL;
+use crate::image::ImageGraph;
 use crate::upkeep::InUse;
 
 /// The name of the eviction in the history of tags.
@@ -84,7 +84,7 @@ impl Fetcher {
             }
             let mut full = self.0.full.lock().await;
             full.retain(|_, since| since.elapsed() < full_for);
-            let may_evict = !full.contains_key(&quota.repositories) && self.0.consensus.level() >= FETCHED_LEVEL;
+            let may_evict = !full.contains_key(&quota.repositories) && self.0.consensus.level() >= level::EVICTION;
             if may_evict && !self.evict_for(&shortage).await? {
                 tokio::spawn(self.clone().evict_later(shortage.clone()));
             }
@@ -165,6 +165,8 @@ impl Fetcher {
                 for repository in page.iter().filter(|repository| quota.covers(repository)) {
                     if fetcher.cached(repository)?.is_some() {
                         fetcher.keep_tagged(repository, &mut kept)?;
+                        let evidence = ImageGraph::new(registry, repository).whole(fetcher.blocked_in(repository)?)?;
+                        kept.extend(evidence.into_iter().map(|digest| (repository.clone(), digest)));
                         fetcher.each_unneeded(repository, &needed, &kept, &mut indexes, |image| {
                             oldest.push(image);
                             if oldest.len() > FOUND_MAX {
@@ -203,8 +205,8 @@ impl Fetcher {
         Ok(blobs.into_values().fold(0, u64::saturating_add))
     }
 
-    /// Adds the images with an immutable tag or one that somebody set here, those of each platform, and the signatures of
-    /// images that are here.
+    /// Adds the images with an immutable tag or one that somebody set here, and the signatures of images that are here, each
+    /// with everything that belongs to it.
     fn keep_tagged(&self, repository: &RepositoryName, kept: &mut Images) -> Result<(), StorageError> {
         let (registry, rules) = (self.0.consensus.registry(), self.0.consensus.rules());
         let mut last = None;
@@ -215,13 +217,30 @@ impl Fetcher {
                 if !is_set && !self.is_here(repository, tag.companion_of())? {
                     continue;
                 }
-                let image = registry.manifest(repository, &record.digest)?;
-                let children = image.map(|record| record.manifests).unwrap_or_default();
-                kept.extend(children.into_iter().chain([record.digest]).map(|digest| (repository.clone(), digest)));
+                let whole = ImageGraph::new(registry, repository).whole([record.digest])?;
+                kept.extend(whole.into_iter().map(|digest| (repository.clone(), digest)));
             }
             last = page.into_iter().next_back().map(|(tag, _)| tag);
             if last.is_none() {
                 return Ok(());
+            }
+        }
+    }
+
+    /// The manifests of a repository that are blocked.
+    fn blocked_in(&self, repository: &RepositoryName) -> Result<Vec<Digest>, StorageError> {
+        let (registry, mut blocked, mut last) = (self.0.consensus.registry(), Vec::new(), None);
+        if registry.kind_revision("block")? == 0 {
+            return Ok(blocked);
+        }
+        loop {
+            let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;
+            last = page.last().map(|(digest, _)| *digest);
+            for (digest, _) in page {
+                blocked.extend(registry.blocked_by(&digest)?.map(|_| digest));
+            }
+            if last.is_none() {
+                return Ok(blocked);
             }
         }
     }
@@ -243,18 +262,20 @@ impl Fetcher {
         mut each: impl FnMut(Unneeded),
     ) -> Result<(), StorageError> {
         let (registry, mut last) = (self.0.consensus.registry(), None);
+        let images = ImageGraph::new(registry, repository);
         loop {
             let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;
             for (digest, record) in &page {
                 let Some(record) = record else { continue };
                 let recorded_ms = registry.pulled_ms(repository, digest)?.unwrap_or_default();
                 let used_ms = self.used_ms(repository, digest).max(recorded_ms).max(record.time_ms);
-                for child in &record.manifests {
-                    let latest = indexes.entry((repository.clone(), *child)).or_default();
+                let below = if record.manifests.is_empty() { Vec::new() } else { images.digests(*digest)? };
+                for child in below {
+                    let latest = indexes.entry((repository.clone(), child)).or_default();
                     *latest = used_ms.max(*latest);
                 }
                 let is_kept = kept.contains(&(repository.clone(), *digest)) || record.blobs.contains(needed);
-                if is_kept || self.is_here(repository, record.subject)? || registry.blocked_by(digest)?.is_some() {
+                if is_kept || self.is_here(repository, images.subject_of(digest)?)? {
                     continue;
                 }
                 // Somebody may have pushed it before the repository belonged to an upstream.

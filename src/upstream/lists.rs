@@ -112,6 +112,11 @@ impl Fetcher {
         })
     }
 
+    /// Forgets the referrers of a manifest, so that the upstream is asked for them again.
+    pub(super) fn forget_referrers(&self, cached: &Cached, subject: Digest) {
+        self.0.lists.known.remove(&(cached.repository.clone(), Some(subject)));
+    }
+
     async fn refresh(
         &self,
         cached: &Cached,

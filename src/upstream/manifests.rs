@@ -1,6 +1,5 @@
 //! Fetches manifests, and compares tags with those of the upstream.
 
-use std::collections::HashMap;
 use std::time::{Instant, SystemTime};
 
 use actix_web::http::StatusCode;
@@ -11,10 +10,10 @@ use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
 
 use super::running::RunningOnce;
-use super::stored::blobs_in;
 use super::{COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
 use crate::http::error::{Code, HttpError};
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
+use crate::image::Manifest;
 use crate::oci::extract::Reference;
 use crate::oci::manifests::{self, Origin};
 use crate::remote::{Fault, RemoteError, RemoteManifest};
@@ -210,6 +209,11 @@ impl Fetcher {
         self.0.manifests.compared.retain(|(repository, _), _| *repository != cached.repository);
     }
 
+    /// Forgets that one tag is up to date.
+    pub(super) fn forget_tag(&self, cached: &Cached, tag: Tag) {
+        self.0.manifests.compared.remove(&(cached.repository.clone(), tag));
+    }
+
     /// Asks the node that fetches this manifest, or fetches it here.
     async fn ask(&self, cached: &Cached, reference: &Reference) -> Result<Fetched, RemoteError> {
         let order = match reference {
@@ -320,7 +324,7 @@ impl Fetcher {
             RemoteError::invalid(format!("{} sent a manifest that {reason}", cached.upstream.registry()))
         };
         let body = String::from_utf8(body.into()).map_err(|_| wrong("is not text"))?;
-        let document: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
+        let document = Manifest::read(body.as_bytes());
         let registry = self.0.consensus.registry();
         let previous = current.map(|current| registry.manifest(&cached.repository, &current)).transpose()?.flatten();
         self.check_age(
@@ -339,7 +343,7 @@ impl Fetcher {
         let kept = async {
             let size = body.len() as u64;
             // A part of an image would be of no use.
-            if !self.could_hold(cached, size.saturating_add(blob_bytes(&document)))
+            if !self.could_hold(cached, size.saturating_add(document.blob_bytes()))
                 || !self.make_room(cached, &digest, size).await?
             {
                 let message = format!("a quota leaves no room for it in {}", cached.repository);
@@ -368,9 +372,4 @@ impl Fetcher {
             }
         }
     }
-}
-
-/// The size of the blobs that a manifest names, in bytes.
-fn blob_bytes(manifest: &serde_json::Value) -> u64 {
-    blobs_in(manifest).collect::<HashMap<_, _>>().into_values().fold(0, u64::saturating_add)
 }

@@ -1,16 +1,16 @@
 //! Fetches the signatures of a cached image, so that admission can check them while its upstream is away.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use flotilla_raft::{RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use quick_cache::sync::Cache;
 
 use super::running::RunningOnce;
 use super::{Cached, Fetcher, RETRY_EVERY};
 use crate::blocking::blocking;
+use crate::image::{Companion, ImageGraph};
 use crate::oci::extract::Reference;
-use crate::oci::manifests;
 use crate::remote::RemoteError;
 use crate::signatures::formats::{COUNT_MAX, SIZE_MAX, config_of_signature, signatures_in};
 use crate::signatures::search::newest_of_each_kind;
@@ -19,7 +19,13 @@ use crate::signatures::search::newest_of_each_kind;
 const REMEMBERED_MAX: usize = 100_000;
 const RUNNING_MAX: usize = 400;
 
-/// The result of an attempt, and until when it holds.
+/// How soon a review that lacks a signature may ask the upstream again. Pipelines sign an image just after they push it.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
+
+/// The tags under which cosign puts what it signs.
+const SIGNED: [Companion; 2] = [Companion::Signatures, Companion::Attestations];
+
+/// The result of an attempt, and when it ended.
 type Attempt = (Result<(), RemoteError>, Instant);
 
 /// The images whose signatures have been looked for.
@@ -45,7 +51,7 @@ impl Fetcher {
         subject: Digest,
     ) -> Result<(), RemoteError> {
         match self.cached(repository)? {
-            Some(cached) => self.signatures_of(&cached, subject).await,
+            Some(cached) => self.signatures_of(&cached, subject, cached.upstream.fresh_for.min(ASK_AGAIN_AFTER)).await,
             None => Ok(()),
         }
     }
@@ -55,16 +61,28 @@ impl Fetcher {
         Ok(!self.0.upkeep.documents().signers(self.0.consensus.registry())?.is_empty())
     }
 
-    pub(super) async fn signatures_of(&self, cached: &Cached, subject: Digest) -> Result<(), RemoteError> {
+    /// Asks the upstream for the signatures of a manifest, unless that was done within `fresh_for`.
+    pub(super) async fn signatures_of(
+        &self,
+        cached: &Cached,
+        subject: Digest,
+        fresh_for: Duration,
+    ) -> Result<(), RemoteError> {
         let key = (cached.repository.clone(), subject);
-        if let Some((result, _)) = self.0.signatures.attempts.get(&key).filter(|(_, until)| *until > Instant::now()) {
-            return result;
+        let last = self.0.signatures.attempts.get(&key);
+        if let Some((result, ended)) = &last
+            && ended.elapsed() < if result.is_ok() { fresh_for } else { fresh_for.min(RETRY_EVERY) }
+        {
+            return result.clone();
         }
         let (fetcher, of) = (self.clone(), cached.clone());
         let attempt = async move {
+            if last.is_some() {
+                fetcher.forget_referrers(&of, subject);
+                SIGNED.into_iter().filter_map(|kind| kind.tag(&subject)).for_each(|tag| fetcher.forget_tag(&of, tag));
+            }
             let result = fetcher.fetch_all_signatures(&of, subject).await;
-            let lasts = if result.is_ok() { of.upstream.fresh_for } else { of.upstream.fresh_for.min(RETRY_EVERY) };
-            fetcher.0.signatures.attempts.insert(key, (result.clone(), Instant::now() + lasts));
+            fetcher.0.signatures.attempts.insert(key, (result.clone(), Instant::now()));
             result
         };
         self.0.signatures.running.start(cached, &subject.to_string(), attempt).await
@@ -73,12 +91,12 @@ impl Fetcher {
     async fn fetch_all_signatures(&self, cached: &Cached, subject: Digest) -> Result<(), RemoteError> {
         let referrers = self.list(cached, Some(subject)).await;
         let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
-        let mut digests = blocking(move || newest_of_each_kind(&registry, &repository, &subject)).await??;
+        let mut digests =
+            blocking(move || newest_of_each_kind(ImageGraph::new(&registry, &repository), &subject)).await??;
         // Those that could not be stored with the list, so that the reason is reported.
         digests.extend(referrers.names.iter().take(COUNT_MAX).filter_map(|name| name.parse::<Digest>().ok()));
         let digests = digests.into_iter().map(Reference::Digest);
-        let tags =
-            [".sig", ".att"].into_iter().filter_map(|suffix| Tag::companion(&subject, suffix)).map(Reference::Tag);
+        let tags = SIGNED.into_iter().filter_map(|kind| kind.tag(&subject)).map(Reference::Tag);
         let mut result = referrers.error.clone().map_or(Ok(()), Err);
         for reference in tags.chain(digests) {
             match self.fetch_signature(cached, &reference).await {
@@ -91,11 +109,11 @@ impl Fetcher {
     }
 
     async fn fetch_signature(&self, cached: &Cached, reference: &Reference) -> Result<(), RemoteError> {
-        let (digest, record) = self.kept(cached, reference).await?;
-        let manifest = manifests::bytes(&self.0.oci, &digest, &record).await?;
-        let (layers, config) = blocking(move || (signatures_in(&manifest), config_of_signature(&manifest))).await?;
-        for layer in layers.into_iter().filter(|layer| layer.size <= SIZE_MAX).take(COUNT_MAX) {
-            self.keep_blob(cached, layer.digest).await?;
+        let (digest, _) = self.kept(cached, reference).await?;
+        let manifest = self.document(cached, &digest).await?;
+        let (layers, config) = (signatures_in(&manifest), config_of_signature(&manifest));
+        for layer in layers.into_iter().filter(|layer| layer.size() <= SIZE_MAX).take(COUNT_MAX) {
+            self.keep_blob(cached, layer.digest()).await?;
         }
         // Admission does not read it, but clients cannot copy the signature without it.
         if let Some(config) = config

@@ -2,13 +2,15 @@
 
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
-use serde_json::Value;
 
 use super::Fetcher;
-use super::stored::digest_in;
+use crate::blocking::blocking;
+use crate::image::{Descent, Manifest, Platform};
 use crate::oci::extract::Reference;
-use crate::oci::platform::{Platform, images_for};
 use crate::remote::RemoteError;
+
+/// The most manifests of one image that are fetched. An upstream could nest indexes without end.
+const MANIFESTS_MAX: usize = 1000;
 
 impl Fetcher {
     /// Stores an image with all layers of these platforms, and its signatures. Does nothing if its repository has no upstream.
@@ -22,34 +24,40 @@ impl Fetcher {
         platforms: &[Platform],
     ) -> Result<(), RemoteError> {
         let Some(cached) = self.cached(repository)? else { return Ok(()) };
-        let (digest, record) = self.kept(&cached, reference).await?;
-        let mut blobs = record.blobs;
-        for image in images_for(&self.document(&cached, &digest).await?, platforms) {
-            blobs.extend(self.kept(&cached, &Reference::Digest(image)).await?.1.blobs);
+        let (digest, _) = self.kept(&cached, reference).await?;
+        let (mut descent, mut blobs) = (Descent::new([digest]), Vec::new());
+        while let Some(next) = descent.next() {
+            blobs.extend(self.kept(&cached, &Reference::Digest(next)).await?.1.blobs);
+            descent.add(self.document(&cached, &next).await?.entries_for(platforms).map(|entry| entry.digest));
+            if descent.added() > MANIFESTS_MAX {
+                return Err(RemoteError::invalid(format!("the image has more than {MANIFESTS_MAX} manifests")));
+            }
         }
         for blob in blobs {
             self.keep_blob(&cached, blob).await?;
         }
-        if self.wants_signatures()? { self.signatures_of(&cached, digest).await } else { Ok(()) }
+        if self.wants_signatures()? {
+            self.signatures_of(&cached, digest, cached.upstream.fresh_for).await
+        } else {
+            Ok(())
+        }
     }
 
-    /// The digest that the upstream of a repository has for a reference now, and those of its platforms. Stores nothing.
+    /// The manifest that the upstream of a repository has for a reference now; `None` if it has none, or if there is no upstream.
+    /// Stores nothing.
     ///
     /// # Errors
     /// The upstream does not answer.
-    pub(crate) async fn digests_at_upstream(
+    pub(crate) async fn manifest_at_upstream(
         &self,
         repository: &RepositoryName,
         reference: &Reference,
-    ) -> Result<Vec<Digest>, RemoteError> {
-        let Some(cached) = self.cached(repository)? else { return Ok(Vec::new()) };
-        let manifest = match self.remote(&cached)?.manifest(reference).await {
-            Err(error) if error.is_missing() => return Ok(Vec::new()),
+    ) -> Result<Option<(Digest, Manifest)>, RemoteError> {
+        let Some(cached) = self.cached(repository)? else { return Ok(None) };
+        let found = match self.remote(&cached)?.manifest(reference).await {
+            Err(error) if error.is_missing() => return Ok(None),
             found => found?,
         };
-        let index: Value = serde_json::from_slice(&manifest.body).unwrap_or_default();
-        let platforms =
-            index["manifests"].as_array().into_iter().flatten().filter_map(|entry| digest_in(&entry["digest"]));
-        Ok(platforms.chain([manifest.digest]).collect())
+        Ok(Some((found.digest, blocking(move || Manifest::read(&found.body)).await?)))
     }
 }

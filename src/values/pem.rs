@@ -27,7 +27,7 @@ const ENCRYPTED: &str = "ENCRYPTED";
 const LINE: usize = 64;
 
 /// As other programs write it: with or without `=` at the end.
-pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
+pub(crate) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)
@@ -62,6 +62,10 @@ pub(crate) enum InvalidPem {
     CertificateInstead,
     #[error("there is no public key, which begins with -----BEGIN PUBLIC KEY-----")]
     NoPublicKey,
+    #[error("this is a public key in the form of PKCS#1: convert it with `openssl rsa -RSAPublicKey_in -pubout`")]
+    Pkcs1,
+    #[error("this is a certificate: `openssl x509 -pubkey -noout` prints its public key")]
+    CertificateForKey,
     #[error("this contains a private key, which must stay secret: use the public key, such as cosign.pub")]
     PrivateInstead,
     #[error("there are several public keys, but only one may be here")]
@@ -166,10 +170,13 @@ impl Pem {
     /// There is none or more than one, it is damaged, or there is a private key.
     pub(crate) fn public_key(&self) -> Result<Vec<u8>, InvalidPem> {
         let mut found = self.blocks.iter().filter(|block| block.label == "PUBLIC KEY");
+        let has = |label: &str| self.blocks.iter().any(|block| block.label == label);
         match (found.next(), found.next()) {
             _ if self.has_key() => Err(InvalidPem::PrivateInstead),
             (Some(only), None) => only.decoded(),
             (Some(_), Some(_)) => Err(InvalidPem::SeveralKeys),
+            (None, _) if has("RSA PUBLIC KEY") => Err(InvalidPem::Pkcs1),
+            (None, _) if has(CERTIFICATE) => Err(InvalidPem::CertificateForKey),
             (None, _) => Err(InvalidPem::NoPublicKey),
         }
     }

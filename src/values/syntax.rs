@@ -42,6 +42,9 @@ pub(crate) fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     if let Some(line) = text.lines().position(has_no_break_space) {
         return Err(format!("{NO_BREAK} at line {}", line + 1));
     }
+    if let Some(line) = text.lines().position(|line| line.starts_with("-----BEGIN ")) {
+        return Err(format!("indent every line of the key or certificate at line {}", line + 1));
+    }
     let cause = YAML.iter().find(|(said, _)| message.starts_with(said)).map_or(&*message, |(_, cause)| cause);
     let cause = cause.replace("unknown variant", "unknown value");
     let Some((line, column)) = place else { return Err(cause) };

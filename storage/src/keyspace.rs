@@ -54,11 +54,13 @@ pub enum Keyspace {
     Folder = b'z',
     /// Manifests that came from another registry.
     Fetched = b'v',
+    /// The indexes that list a manifest, by manifest.
+    Listing = b'i',
 }
 
 impl Keyspace {
     /// All keyspaces, for tools that walk the whole state.
-    pub const ALL: [Keyspace; 24] = [
+    pub const ALL: [Keyspace; 25] = [
         Keyspace::Meta,
         Keyspace::Repository,
         Keyspace::Tag,
@@ -83,6 +85,7 @@ impl Keyspace {
         Keyspace::Pulled,
         Keyspace::Folder,
         Keyspace::Fetched,
+        Keyspace::Listing,
     ];
 
     /// The first byte of the keys in this keyspace.
@@ -98,6 +101,6 @@ mod tests {
     #[test]
     fn prefixes_are_the_released_bytes() {
         let bytes: Vec<u8> = Keyspace::ALL.iter().map(|space| space.prefix()).collect();
-        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzv");
+        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvi");
     }
 }

@@ -157,6 +157,18 @@ fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
     Ok(())
 }
 
+/// ADR 0018. Otherwise, each feature has its own idea of what belongs to an image.
+#[test]
+fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() -> Result<()> {
+    let fields = ["manifests", "layers", "subject", "mediaType", "artifactType", "platform", "schemaVersion"];
+    let reads_fields = |code: &str| fields.iter().any(|field| code.contains(&format!("[\"{field}\"]")));
+    let modules = modules("src")?;
+    let readers = modules.iter().filter(|(_, code)| reads_fields(code) || code.contains(".indexes_with("));
+    let found: Vec<_> = readers.map(|(module, _)| module.join("/")).collect();
+    ensure!(found == ["image/graph", "image/manifest"], "use src/image instead: {found:?}");
+    Ok(())
+}
+
 #[test]
 fn a_circle_inside_a_folder_is_found() {
     let file = |name: &str, code: &str| (vec!["oci".to_owned(), name.to_owned()], code.to_owned());

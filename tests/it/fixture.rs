@@ -105,6 +105,27 @@ pub(crate) async fn push_index(
     Ok((sha256(&index), images))
 }
 
+/// Pushes an index of manifests that the repository has, each with its architecture if that is not empty. Returns its digest.
+pub(crate) async fn push_index_of(
+    client: &Client,
+    repository: &str,
+    tag: &str,
+    entries: &[(&str, &str)],
+) -> Result<String> {
+    let mut listed = Vec::new();
+    for (digest, architecture) in entries {
+        let manifest = client.manifest(repository, digest).await?.expect(&[200])?;
+        let mut entry = descriptor(manifest.header("content-type").unwrap_or_default(), &manifest.body);
+        if !architecture.is_empty() {
+            entry["platform"] = json!({"os": "linux", "architecture": architecture});
+        }
+        listed.push(entry);
+    }
+    let index = Bytes::from(json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": listed}).to_string());
+    client.put_manifest(repository, tag, OCI_INDEX, index.clone()).await?.expect(&[201])?;
+    Ok(sha256(&index))
+}
+
 /// Sends a request and wants one of the statuses; the reply.
 pub(crate) async fn want(
     client: &Client,

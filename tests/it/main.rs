@@ -6,6 +6,7 @@ mod admission;
 mod any_node;
 mod architecture;
 mod archive;
+mod block_repairs;
 mod blocks;
 mod busy_api_server;
 mod cache_backups;

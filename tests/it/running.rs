@@ -9,11 +9,12 @@ use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::Image;
 use chaos_tests::kubernetes::Kubernetes;
+use chaos_tests::signing::Key;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{RUNTIME, SOON, command, push_index, push_small, succeeds, tags_of};
+use crate::fixture::{RUNTIME, SOON, command, push_index, push_index_of, push_small, succeeds, tags_of};
 use crate::problems::Views;
 use crate::stand_in::{Proxy, on_registries_with, status};
 use crate::upstreams::settings;
@@ -132,6 +133,79 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
         );
         Ok(())
     })
+}
+
+#[test]
+fn a_block_follows_what_pods_run_and_previews_agree_with_admission() -> Result<()> {
+    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
+    let kubeconfig = kubernetes.kubeconfig().display().to_string();
+    let options = Options { nodes: 1, webhooks: true, ..Options::with_args(["--kubeconfig", &kubeconfig]) };
+    on_registries_with(options, async |origin, proxy, cluster| {
+        let client = cluster.client();
+        client.apply(&settings(&proxy.url, "registry_names: [reg.example]\n")).await?;
+        // The upstream has repaired the tag, and the hostile image never came through the cache.
+        let (hostile, _) = push_small(origin, "tool", "v1").await?;
+        push_small(origin, "tool", "v1").await?;
+        let (innocent, _) = push_small(cluster, "app", "v1").await?;
+        run_pod(&kubernetes, "scan", "hub.example/tool:v1", &hostile.digest).await?;
+        run_pod(&kubernetes, "liar", &format!("hub.example/tool:v1@{}", innocent.digest), &innocent.digest).await?;
+        run_pod(&kubernetes, "copy", "else.example/tool:v1", &hostile.digest).await?;
+        let block = async |image: &str| command(cluster, &["block", image, "--reason", "x", "--yes"]).await;
+        let (done, said) = block("hub.example/tool:v1").await?;
+        for line in ["Pod default/scan", "pods of Scanner default/scan", "pods run it as else.example/tool:v1"] {
+            ensure!(!done && said.contains(line) && !said.contains("no new pods"), "{line}: {said}");
+        }
+        client.manifest("hub/tool", &hostile.digest).await?.expect(&[403])?;
+        client.manifest("app", "v1").await?.expect(&[200])?;
+        let (done, said) = block(&format!("else.example/tool:v1@{}", hostile.digest)).await?;
+        ensure!(done && said.contains("no new pods"), "{said}");
+        let said = succeeds(cluster, &["running"]).await?;
+        ensure!(
+            said.contains("a blocked image runs in default/scan") && said.contains("2 pods run blocked images"),
+            "{said}"
+        );
+
+        let (inner, _) = push_index(&origin.client(), "nested", "inner", &["amd64", "arm64"]).await?;
+        let outer = push_index_of(&origin.client(), "nested", "v1", &[(&inner, "")]).await?;
+        let key = Key::new()?;
+        key.sign(&origin.client(), "nested", &outer).await?;
+        run_pod(&kubernetes, "nested", "reg.example/hub/nested:v1", &outer).await?;
+        let policy = cluster.folder().join("policy.yaml");
+        let rules = "rules: [{images: ['**/nested'], verb: {require: {signed: [a]}}}]";
+        std::fs::write(
+            &policy,
+            format!("{}---\n{{kind: policy, name: p, mode: enforce, default: approve, {rules}}}", key.signer("a")),
+        )?;
+        let said = succeeds(cluster, &["apply", "-f", &policy.display().to_string()]).await?;
+        ensure!(!said.contains("could not start again"), "nobody has pulled it, but it is signed: {said}");
+        command(cluster, &["running", "--fetch"]).await?;
+        proxy.now(|_| status(503));
+        let report = client.get("/api/v1/running").await?.json();
+        let nested =
+            report["images"].as_array().into_iter().flatten().find(|image| image["repository"] == "hub/nested");
+        ensure!(nested.is_some_and(|image| image["would_start"] == true), "{report}");
+        let index = client.manifest("hub/nested", &inner).await?.expect(&[200])?.json();
+        let own =
+            index["manifests"][usize::from(cfg!(target_arch = "aarch64"))]["digest"].as_str().context("a digest")?;
+        pull(&client, &format!("hub.example/nested@{own}")).await?;
+        let said = succeeds(cluster, &["delete", "signer/a"]).await?;
+        ensure!(said.contains("reg.example/hub/nested:v1 could not start again"), "{said}");
+        Ok(())
+    })
+}
+
+/// Creates the pod of an operator, with the status that a kubelet would give it.
+async fn run_pod(kubernetes: &Kubernetes, name: &str, image: &str, digest: &str) -> Result<()> {
+    let owner = json!({"apiVersion": "a.example/v1", "kind": "Scanner", "name": name, "uid": "1", "controller": true});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "ownerReferences": [owner]}, "spec": {"containers": [{"name": "a", "image": image}]}});
+    let created = kubernetes.kubectl_with(&["create", "-f", "-"], &pod.to_string()).await?;
+    let status =
+        json!({"status": {"containerStatuses": [{"name": "a", "image": image, "imageID": format!("any@{digest}")}]}});
+    let patched =
+        kubernetes.kubectl(&["patch", "pod", name, "--subresource=status", "-p", &status.to_string()]).await?;
+    ensure!(created.done && patched.done, "{} {}", created.err, patched.err);
+    Ok(())
 }
 
 /// Creates machines, and workloads with seven images. Returns the digest of one whose tag the upstream has deleted.

@@ -1,8 +1,10 @@
 //! The traps of signatures at admission, one in each test. `cosign.rs` has the real program.
 
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
 use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
@@ -11,7 +13,7 @@ use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, on_cluster_with, push_index, push_small, succeeds};
+use crate::fixture::{SOON, on_cluster_with, push_index, push_index_of, push_small, succeeds};
 use crate::stand_in::{on_registries_with, status};
 use crate::upstreams::settings;
 
@@ -155,6 +157,87 @@ fn a_signed_index_covers_its_platforms_but_a_signed_platform_not_its_index() -> 
 }
 
 #[test]
+fn a_signed_index_covers_the_platforms_of_an_index_inside_it() -> Result<()> {
+    signing(async |it| {
+        let (inner, images) = push_index(&it.client, "app", "inner", &["amd64"]).await?;
+        let outer = push_index_of(&it.client, "app", "outer", &[(&inner, "")]).await?;
+        it.key.sign(&it.client, "app", &outer).await?;
+        it.admits("signed", &format!("reg.example/app@{}", images[0])).await
+    })
+}
+
+#[test]
+fn other_attachments_do_not_hide_a_signature() -> Result<()> {
+    signing(async |it| {
+        it.key.sign(&it.client, "app", &it.digest).await?;
+        for number in 0..140 {
+            let kind = ["application/sarif+json", "application/jose+json"][number % 2];
+            attach(&it.client, "app", Some(&it.digest), kind, &json!(number)).await?;
+        }
+        it.admits("signed", APP).await
+    })
+}
+
+#[test]
+fn a_statement_of_25_megabytes_counts() -> Result<()> {
+    signing(async |it| {
+        it.attest(&json!({"metadata": scan(0)["metadata"], "packages": "x".repeat(25_000_000)})).await?;
+        // A busy machine may need longer than one review has.
+        until_ok(SOON, "it is verified", async || it.admits("scanned", APP).await).await
+    })
+}
+
+/// The method of `openssl genpkey`, the arguments for signing, and why the signature does not count.
+const METHODS: [(&str, &str, &str); 7] = [
+    ("RSA", "-digest sha384", ""),
+    ("RSA", "-digest sha512", ""),
+    ("RSA", "-digest sha512 -pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:digest", ""),
+    ("RSA", "-digest sha256 -pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:max", "salt that is longer"),
+    ("EC -pkeyopt ec_paramgen_curve:P-256", "-digest sha384", ""),
+    ("EC -pkeyopt ec_paramgen_curve:P-256", "-digest sha512", "ECDSA with SHA-512"),
+    ("ED25519", "", ""),
+];
+
+#[test]
+fn a_signature_by_another_tool_counts_or_is_refused_with_its_method() -> Result<()> {
+    signing(async |it| {
+        let folder = tempfile::tempdir()?;
+        let openssl = |arguments: &str| {
+            let output = Command::new("openssl").args(arguments.split_whitespace()).current_dir(&folder).output()?;
+            ensure!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+            Ok(String::from_utf8(output.stdout)?)
+        };
+        let payload =
+            json!({"Critical": {"Image": {"Docker-manifest-digest": it.digest}, "Type": "cosign container signature"}});
+        let (payload, config) = (Bytes::from(payload.to_string()), Bytes::from("{}"));
+        std::fs::write(folder.path().join("payload"), &payload)?;
+        for blob in [&payload, &config] {
+            it.client.push_blob("app", blob, Way::Post).await?;
+        }
+        for (key, method, objection) in METHODS {
+            openssl(&format!("genpkey -out key -algorithm {key}"))?;
+            it.client
+                .apply(&format!("kind: signer\nname: release\nkey: {:?}", openssl("pkey -in key -pubout")?))
+                .await?;
+            openssl(&format!("pkeyutl -sign -rawin -inkey key -in payload -out signature {method}"))?;
+            let mut layer = descriptor("application/vnd.dev.cosign.simplesigning.v1+json", &payload);
+            // In lines of 64 characters.
+            layer["annotations"] = json!({"dev.cosignproject.cosign/signature": openssl("base64 -in signature")?});
+            let manifest = json!({"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": descriptor(EMPTY, &config), "layers": [layer]});
+            let tag = format!("{}.sig", it.digest.replace(':', "-"));
+            it.client.put_manifest("app", &tag, OCI_MANIFEST, manifest.to_string().into()).await?.expect(&[201])?;
+            let checked = if objection.is_empty() {
+                it.admits("signed", APP).await
+            } else {
+                it.denies("signed", APP, objection).await
+            };
+            checked.with_context(|| format!("{key} {method}"))?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn the_type_is_read_from_the_manifest_itself() -> Result<()> {
     signing(async |it| {
         // As cosign 3 leaves it in a registry without referrers.
@@ -205,7 +288,8 @@ fn a_key_is_rotated_by_a_second_signer() -> Result<()> {
         it.key.sign(&it.client, "app", &it.digest).await?;
         it.client.apply(&next.signer("next")).await?;
         it.admits("signed", APP).await?;
-        succeeds(it.cluster, &["delete", "signer/release"]).await?;
+        let said = succeeds(it.cluster, &["delete", "signer/release"]).await?;
+        ensure!(said.contains("policy/signed names this signer"), "{said}");
         it.denies("signed", APP, "unknown key").await?;
         next.sign(&it.client, "app", &it.digest).await?;
         it.admits("signed", APP).await

@@ -27,6 +27,9 @@ data:
   {{- end }}
   {{- if .Values.admission.enabled }}
   FLOTILLA_ADMISSION_LISTEN: 0.0.0.0:8443
+  {{- with .Values.admission.callers }}
+  FLOTILLA_ADMISSION_CALLERS: {{ join "," . | quote }}
+  {{- end }}
   {{- end }}
   {{- with .Values.trustedProxies }}
   {{- if hasKey $.Values.settings "FLOTILLA_TRUSTED_PROXIES" }}{{ fail "set either trustedProxies or settings.FLOTILLA_TRUSTED_PROXIES" }}{{ end }}

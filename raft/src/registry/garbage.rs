@@ -3,8 +3,9 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Registry, WALK_PAGE};
+use crate::level;
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord, Parents};
+use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord};
 use crate::rules::{PUSH_MS, Quota, Rules};
 use crate::state_machine::keys;
 
@@ -169,7 +170,8 @@ impl Registry {
     /// # Errors
     /// Damaged data.
     pub fn garbage_due(&self, rules: &Rules, now_ms: u64) -> Result<bool, StorageError> {
-        if self.level()? > 1 && !self.is_measured()? {
+        let level = self.level()?;
+        if (level >= level::SIZES && !self.is_measured()?) || (level >= level::LISTINGS && !self.is_listed()?) {
             return Ok(true);
         }
         for (queue, age_ms) in keys::Queue::aged(rules) {
@@ -234,32 +236,8 @@ impl Registry {
         }
     }
 
-    /// Whether an index of the repository lists a manifest.
-    ///
-    /// # Errors
-    /// Damaged data.
-    pub fn is_in_index(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
-        Ok(self.row::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0))
-    }
-
-    /// Up to `limit` indexes of the repository that list a manifest. If there is one, this walks the repository.
-    ///
-    /// # Errors
-    /// Damaged data.
-    pub fn indexes_with(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-        limit: usize,
-    ) -> Result<Vec<Digest>, StorageError> {
-        match self.is_in_index(repository, digest)? {
-            true => self.manifests_where(repository, limit, |record| record.manifests.contains(digest)),
-            false => Ok(Vec::new()),
-        }
-    }
-
     /// Up to `limit` manifests of the repository that meet a condition.
-    fn manifests_where(
+    pub(super) fn manifests_where(
         &self,
         repository: &RepositoryName,
         limit: usize,

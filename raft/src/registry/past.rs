@@ -82,6 +82,20 @@ impl Registry {
         Ok(since.is_some_and(|since| since <= revision))
     }
 
+    /// Up to `limit` tags that have left a manifest. They are known at least until the manifest is deleted.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn former_tags_of(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        limit: usize,
+    ) -> Result<Vec<Tag>, StorageError> {
+        let prefix = keys::pairs(repository, digest);
+        self.store.scan(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+    }
+
     /// The next `limit` tags of a repository after `after`, in byte order, each with the digest that it pointed at when
     /// this revision was current. `None` if it did not exist then.
     ///

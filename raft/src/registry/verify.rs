@@ -86,7 +86,7 @@ impl Registry {
             Keyspace::Collected if key.starts_with(&keys::collections()) => keys::parse_collected_at(key).map(drop),
             Keyspace::Collected => self.verify_as::<u64>(key, stored),
             // Parts are read with the row that they belong to. The others have nothing but a key.
-            Keyspace::Part | Keyspace::Tagged => Ok(()),
+            Keyspace::Part | Keyspace::Tagged | Keyspace::Listing => Ok(()),
         }
     }
 
@@ -115,7 +115,7 @@ impl Registry {
             self.verify_as::<Vec<Digest>>(key, stored)
         } else if key.starts_with(&keys::all_blocked()) {
             self.verify_as::<Vec<DocumentName>>(key, stored)
-        } else if is(keys::measured()) {
+        } else if is(keys::measured()) || is(keys::listed()) {
             self.verify_as::<Vec<u8>>(key, stored)
         } else {
             // Marks, which have nothing but a key, and rows of earlier releases.

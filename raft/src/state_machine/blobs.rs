@@ -5,6 +5,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::{Applied, State, keys, sizes, uses};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
+use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, LinkRecord};
 use crate::rules::{MissingContent, PUSH_MS};
@@ -79,7 +80,10 @@ fn over_quota(
 pub(super) fn unlink(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Applied {
     let link: Option<LinkRecord> = state.get(&keys::link(repository, digest))?;
     let is_used = link.is_some_and(|link| link.uses > link.former_uses);
-    if is_used && state.level()? > 1 && state.rules().missing_content(repository) != MissingContent::All {
+    if is_used
+        && state.level()? >= level::WHOLE_IMAGES
+        && state.rules().missing_content(repository) != MissingContent::All
+    {
         return Ok(Err(Refusal::BlobInUse));
     }
     match remove_link(state, repository, digest, state.time_ms())? {

@@ -9,17 +9,17 @@ use serde::de::DeserializeOwned;
 use super::{Applied, Reader, State, blocks, keys, long_rows};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, DocumentCondition};
-use crate::level::BLOCK_ROOM_LEVEL;
+use crate::level;
 use crate::names::DocumentName;
 use crate::records::{DocumentVersion, RulesRecord, SpaceRecord};
 use crate::rules::{RuleSet, Rules, SpaceRules};
 use crate::wire::{self, Kind};
 
-/// The largest number of documents. From [`BLOCK_ROOM_LEVEL`] on, blocks do not count. The history of deleted documents is kept
+/// The largest number of documents. From [`level::BLOCK_ROOM`] on, blocks do not count. The history of deleted documents is kept
 /// until new ones need their room.
 pub const DOCUMENTS_MAX: usize = 1000;
 
-/// The largest number of blocks, from [`BLOCK_ROOM_LEVEL`] on. They are written in an emergency, so no other document may take
+/// The largest number of blocks, from [`level::BLOCK_ROOM`] on. They are written in an emergency, so no other document may take
 /// their room.
 pub const BLOCKS_MAX: usize = 1000;
 
@@ -131,7 +131,7 @@ fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
 
 /// Makes room for new documents by forgetting the ones that were deleted first. Changes nothing if that is not enough.
 fn make_room(state: &mut State<'_>, created: &BTreeSet<&DocumentName>) -> Result<Result<(), Refusal>, StorageError> {
-    let has_block_room = state.level()? >= BLOCK_ROOM_LEVEL;
+    let has_block_room = state.level()? >= level::BLOCK_ROOM;
     let is_apart = |name: &DocumentName| has_block_room && name.kind() == "block";
     let Some(documents) = displaced(state, created, DOCUMENTS_MAX, |name| !is_apart(name))? else {
         return Ok(Err(Refusal::DocumentsFull { limit: DOCUMENTS_MAX as u32 }));

@@ -6,8 +6,9 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::uses::{drop_former, queue, queued_ms};
-use super::{Applied, State, blobs, blocks, history, keys, sizes};
+use super::{Applied, State, blobs, blocks, history, keys, listings, sizes};
 use crate::answer::{Collected, Outcome};
+use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest};
 
@@ -17,8 +18,9 @@ const FORGET_MAX: usize = 512;
 /// Deletes what has been unused for long enough, and the given files that the state does not name.
 pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> Applied {
     let mut collected = Collected::default();
-    if limit > 0 && state.level()? > 1 {
+    if limit > 0 && state.level()? >= level::SIZES {
         collected.more = !sizes::measure(state)?;
+        collected.more |= !listings::fill(state)?;
     }
     let mut left = limit as usize;
     for (queue, age_ms) in keys::Queue::aged(state.rules()) {

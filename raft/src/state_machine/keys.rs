@@ -203,6 +203,21 @@ pub(crate) fn child(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     key(Keyspace::Child, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
 }
 
+/// The prefix of the indexes that list a manifest.
+pub(crate) fn listings(repository: &RepositoryName, child: &Digest) -> Vec<u8> {
+    key(Keyspace::Listing, &[repository.as_str().as_bytes(), &[0], &child.to_key()])
+}
+
+/// The row that exists if an index lists a manifest.
+pub(crate) fn listing(repository: &RepositoryName, child: &Digest, index: &Digest) -> Vec<u8> {
+    [listings(repository, child), index.to_key()].concat()
+}
+
+/// The row with the key up to which manifests have their [`listing`] rows.
+pub(crate) fn listed() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"listed"])
+}
+
 /// The row with the number of all [`uses`].
 pub(crate) fn use_count() -> Vec<u8> {
     key(Keyspace::Meta, &[b"uses"])

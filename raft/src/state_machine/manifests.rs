@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::blobs::{bytes_missing, record_body};
-use super::{Applied, State, blobs, blocks, history, keys, sizes, tags, uses};
+use super::{Applied, State, blobs, blocks, history, keys, listings, sizes, tags, uses};
 use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
+use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Changed, LinkRecord, ManifestRecord, Parents, Referrer};
 use crate::rules::MissingContent;
@@ -66,6 +67,7 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
         state.count(&put.repository, 0, 1)?;
         uses::begin_uses(state, &put.repository, &record)?;
         uses::count_children(state, &put.repository, &record, |parents| parents.present += 1)?;
+        listings::add(state, &put.repository, &put.digest, &record)?;
         // Only now, so that the blobs that both versions name stay in use throughout.
         uses::drop_former(state, &put.repository, &put.digest)?;
         state.put(key, &record)?;
@@ -74,7 +76,7 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
         }
         history::manifest_changed(state, Changed::ManifestPut, &put.repository, &put.digest)?;
     } else if put.tags.is_empty()
-        && state.level()? > 1
+        && state.level()? >= level::RETENTION
         && state.rules().untagged_due_ms(&put.repository, state.time_ms()).is_some()
     {
         // The client may be about to push an index that names it.
@@ -110,7 +112,10 @@ pub(super) fn delete(state: &mut State<'_>, repository: &RepositoryName, digest:
     }
     // Without this rule, images would lose platforms, even those with an immutable tag.
     let is_child = state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0);
-    if is_child && state.level()? > 1 && state.rules().missing_content(repository) == MissingContent::Reject {
+    if is_child
+        && state.level()? >= level::WHOLE_IMAGES
+        && state.rules().missing_content(repository) == MissingContent::Reject
+    {
         return Ok(Err(Refusal::ManifestInIndex));
     }
     match tags::remove_of(state, repository, digest, TAGS_MAX)? {
@@ -166,6 +171,7 @@ pub(super) fn remove(
         state.delete_long(keys::referrer(repository, subject, digest))?;
     }
     uses::count_children(state, repository, &record, |parents| parents.present = parents.present.saturating_sub(1))?;
+    listings::remove(state, repository, digest, &record)?;
     let key = keys::manifest(repository, digest);
     if let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))?.filter(|blob| blob.holders.count > 0) {
         sizes::end(state, &key, repository, &mut blob)?;

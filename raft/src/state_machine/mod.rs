@@ -13,6 +13,7 @@ mod history;
 pub(crate) mod journal;
 pub(crate) mod keys;
 mod layout;
+mod listings;
 pub(crate) mod long_rows;
 mod manifests;
 mod pulls;
@@ -33,6 +34,7 @@ use flotilla_storage::StorageError;
 pub(crate) use documents::load_rules;
 pub use documents::{BLOCKS_MAX, DOCUMENTS_MAX};
 pub(crate) use layout::Layout;
+pub(crate) use listings::ALL_LISTED;
 pub(crate) use reader::Reader;
 pub(crate) use requests::WINDOW as REQUESTS_WINDOW;
 pub(crate) use sizes::{all_measured, exceeded, used};
@@ -94,8 +96,9 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             // Two leaders may have proposed it, and the level is never lowered.
             if *level > state.level()? {
                 state.put(keys::level(), level)?;
-                // The state of a new cluster is measured completely by this. Others go on when they collect.
+                // The state of a new cluster is measured and listed completely by this. Others go on when they collect.
                 sizes::measure(state)?;
+                listings::fill(state)?;
             }
             Ok(Ok(Outcome::Done))
         }

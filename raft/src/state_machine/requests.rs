@@ -11,6 +11,7 @@ use super::journal::{REQUESTS, envelopes};
 use super::{Reader, Requests, State, garbage, keys};
 use crate::answer::{Answer, Refusal};
 use crate::command::{Command, Proposal};
+use crate::level;
 use crate::wire::{self, Kind};
 
 /// For how many log entries a request is remembered. This is far more than are written in the ten seconds during which
@@ -96,7 +97,7 @@ pub(super) fn remember(state: &mut State<'_>, proposal: &Proposal, answer: &Answ
 fn refusal_is_final(state: &State<'_>, command: &Command) -> Result<bool, StorageError> {
     let is_of_blob =
         matches!(command, Command::LinkBlob { .. } | Command::MountBlob { .. } | Command::TouchBlob { .. });
-    Ok(!is_of_blob && state.level()? > 4)
+    Ok(!is_of_blob && state.level()? >= level::FINAL_REFUSALS)
 }
 
 /// No request with a base index from `floor` on is forgotten, since it was applied after its base index.

@@ -11,6 +11,7 @@ use flotilla_storage::{Keyspace, StorageError};
 
 use super::{State, keys};
 use crate::answer::Refusal;
+use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Holders, RepositoryRecord, TotalSize};
 use crate::rules::{QUOTA_DEPTH, Quota, Rules};
@@ -110,7 +111,7 @@ fn size_of(blob: &BlobRecord) -> i64 {
 
 /// An image was pushed to a repository.
 pub(super) fn pushed(state: &mut State<'_>, repository: &RepositoryName) -> Result<(), StorageError> {
-    if state.level()? < 3 {
+    if state.level()? < level::PUSH_TIMES {
         return Ok(());
     }
     let key = keys::repository(repository);

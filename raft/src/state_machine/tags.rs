@@ -5,6 +5,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::{Applied, State, history, keys};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{Condition, TagChange};
+use crate::level;
 use crate::names::{RepositoryName, Tag};
 use crate::records::TagRecord;
 
@@ -17,7 +18,7 @@ pub(super) fn check(
     condition: Option<Condition>,
 ) -> Result<Option<Refusal>, StorageError> {
     let mut rule = state.rules().immutable(repository, tag);
-    if rule.is_some() && digest.is_some() && state.level()? > 4 {
+    if rule.is_some() && digest.is_some() && state.level()? >= level::BLOCKS {
         rule = state.rules().immovable(repository, tag);
     }
     if condition.is_none() && rule.is_none() {
@@ -52,7 +53,7 @@ pub(super) fn put(
     let key = keys::tag(repository, tag);
     let former = state.get::<TagRecord>(&key)?;
     if let Some(former) = former.as_ref().filter(|former| former.digest == *digest) {
-        if state.level()? > 2 && state.time_ms() >= former.time_ms.saturating_add(AGAIN_MS) {
+        if state.level()? >= level::PUSH_TIMES && state.time_ms() >= former.time_ms.saturating_add(AGAIN_MS) {
             state.put(key, &TagRecord { time_ms: state.time_ms(), ..former.clone() })?;
         }
         return Ok(());

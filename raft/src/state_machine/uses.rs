@@ -1,13 +1,12 @@
 //! Counts uses as commands add and remove them. Whatever becomes unused enters a queue with the time, from which
 //! `garbage.rs` deletes it.
 
-use std::collections::BTreeSet;
-
 use flotilla_storage::{Digest, StorageError};
 
 use super::{Applied, State, history, keys};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
+use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord, Parents};
 
@@ -176,7 +175,7 @@ pub(super) fn manifest_ends(
         return release(state, repository, digest, &record);
     }
     let mut former = FormerManifest { record, deleted_ms: state.time_ms(), deleted_at: state.index(), queued_ms: 0 };
-    if state.level()? > 1 {
+    if state.level()? >= level::SIZES {
         former.queued_ms = queued_ms(state, repository, former.deleted_ms);
         count_former_uses(state, repository, &former.record, 1)?;
         count_children(state, repository, &former.record, |parents| parents.former += 1)?;
@@ -250,9 +249,8 @@ pub(super) fn count_children(
     index: &ManifestRecord,
     change: impl Fn(&mut Parents),
 ) -> Result<(), StorageError> {
-    let children: BTreeSet<_> = index.manifests.iter().chain(&index.either).collect();
-    for digest in children {
-        let key = keys::child(repository, digest);
+    for digest in index.children() {
+        let key = keys::child(repository, &digest);
         let mut parents: Parents = state.get(&key)?.unwrap_or_default();
         change(&mut parents);
         match parents == Parents::default() {

@@ -32,7 +32,7 @@ use super::other_registry::{OtherRegistry, REFERRERS_MAX};
 use super::store::Archive;
 use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::output::{complain, counted, say};
-use crate::oci::manifest_document::is_index;
+use crate::image::{Descent, Manifest, is_index};
 use crate::oci::restore::Restore;
 use crate::remote::RemoteReferrer;
 use present::Present;
@@ -307,12 +307,16 @@ impl Import {
         push(digest).await?;
         // An archive lists them like all others.
         let Provider::Registry(other) = &source.provider else { return Ok(()) };
-        let mut subjects = vec![digest];
-        if source.media_type(&digest).is_some_and(|media_type| is_index(&media_type)) {
-            let index = other.manifest(repository, &digest).await?;
-            if let Ok(Index { manifests, .. }) = serde_json::from_slice(&index) {
-                subjects.extend(manifests.iter().map(|image| image.digest));
+        let (mut descent, mut subjects) = (Descent::new([digest]), Vec::new());
+        let mut indexes =
+            HashSet::<Digest>::from_iter(source.media_type(&digest).filter(|kind| is_index(kind)).map(|_| digest));
+        while let Some(subject) = descent.next() {
+            if indexes.contains(&subject) {
+                let entries = Manifest::read(&other.manifest(repository, &subject).await?).manifests;
+                indexes.extend(entries.iter().filter(|entry| entry.is_nested_index()).map(|entry| entry.digest));
+                descent.add(entries.iter().map(|entry| entry.digest));
             }
+            subjects.push(subject);
         }
         let mut known: HashSet<Digest> = subjects.iter().copied().collect();
         while let Some(subject) = subjects.pop() {

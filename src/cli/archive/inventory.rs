@@ -15,7 +15,8 @@ use super::layout::{ABSENT, DOCUMENTS, FETCHED, Index, LOST, UNKNOWN};
 use super::store::Archive;
 use crate::documents::parse_stored;
 use crate::documents::settings::Settings;
-use crate::oci::manifest_document::{ManifestDocument, is_index};
+use crate::image::{Manifest, is_index};
+use crate::oci::manifest_document::ManifestDocument;
 use crate::signatures::formats::config_of_signature;
 
 /// A manifest of a repository.
@@ -36,10 +37,10 @@ impl Parts {
     pub(super) fn parse(digest: &Digest, media_type: Option<&str>, manifest: &[u8]) -> anyhow::Result<Self> {
         let document = ManifestDocument::parse(media_type, manifest)
             .map_err(|reason| anyhow!("the manifest {digest} is not valid: {reason}"))?;
-        let children = serde_json::from_slice(manifest).map_or(Vec::new(), |index: Index| index.manifests);
-        let small = children.into_iter().filter(|child| child.size <= INLINE_BODY_MAX);
+        let manifest = Manifest::read(manifest);
+        let small = manifest.manifests.iter().filter(|child| child.size <= INLINE_BODY_MAX);
         let small_children = small.map(|child| child.digest).collect();
-        Ok(Self { document, signature_config: config_of_signature(manifest), small_children })
+        Ok(Self { document, signature_config: config_of_signature(&manifest), small_children })
     }
 
     /// Everything without which the image is not whole.

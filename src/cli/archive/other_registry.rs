@@ -20,8 +20,8 @@ use super::layout::Descriptor;
 use super::missing::Missing;
 use crate::cli::api::{self, Failure, GaveUp, PATIENCE};
 use crate::documents::upstreams::Upstream;
+use crate::image::is_index;
 use crate::oci::extract::Reference;
-use crate::oci::manifest_document::is_index;
 use crate::remote::{Observed, Paged, RemoteClient, RemoteError, RemoteManifest, RemoteReferrer, RemoteRepository};
 use crate::values::credentials::DockerConfig;
 

@@ -6,6 +6,7 @@ use crate::admission::explain::{
     DemandExplanation, Effect, Explanation, FindingExplanation, PolicyExplanation, SignatureExplanation,
 };
 use crate::cli::api::Query;
+use crate::documents::image_reference::without_scheme;
 
 const OTHER_HOST: &str = "no image here has this name. If it should, add its host to registry_names in the settings";
 
@@ -26,7 +27,7 @@ pub(in crate::cli) struct Explain {
 impl Explain {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-        let (image, namespace) = (encoded(&self.image), encoded(&self.namespace));
+        let (image, namespace) = (encoded(without_scheme(&self.image)), encoded(&self.namespace));
         let path = format!("/api/v1/admission/explain?image={image}&namespace={namespace}");
         let text = |explanation: &Explanation| self.lines(explanation).join("\n");
         self.query.print(Method::GET, &path, text).await.map(drop)
@@ -38,12 +39,18 @@ impl Explain {
         if let Some(name) = reference {
             lines.push(format!("  full name: {name}"));
             lines.push(match (digest, &explanation.repository) {
+                (Some(digest), None) if !explanation.demands.is_empty() => format!("  digest: {digest}; {OTHER_HOST}"),
                 (Some(digest), _) => format!("  digest: {digest}"),
                 (None, Some(repository)) => format!("  digest: unknown; the repository {repository} has no such tag"),
                 (None, None) => format!("  digest: unknown; {OTHER_HOST}"),
             });
         }
-        lines.extend(runs_as.iter().filter(|text| **text != self.image).map(|text| format!("  runs as: {text}")));
+        lines.extend(
+            runs_as
+                .iter()
+                .filter(|text| **text != without_scheme(&self.image))
+                .map(|text| format!("  runs as: {text}")),
+        );
         if explanation.stale {
             lines.push("  the node has no quorum, so its data may be stale".to_owned());
         }

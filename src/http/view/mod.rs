@@ -1,16 +1,16 @@
 //! The state as one client may see it. Handlers and pages have no other way to read repositories, so they cannot forget
 //! to check a permission (invariant I35).
 
-mod blocks;
 mod repository;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Change, Place, Registry, RepositoryName, RepositorySize, WholeState as _};
-use flotilla_storage::StorageError;
+use flotilla_raft::{Change, DocumentName, Place, Registry, RepositoryName, RepositorySize, WholeState as _};
+use flotilla_storage::{Digest, StorageError};
 
 use super::error::{Code, HttpError};
 use super::guard::Guard;
@@ -19,7 +19,6 @@ use crate::access::Client;
 use crate::documents::access::{AccessRules, Permission};
 use crate::documents::in_force::InForce;
 use crate::documents::retention::RetentionRules;
-pub(crate) use blocks::VisibleBlocks;
 pub(crate) use repository::Repository;
 
 /// How many repositories are read at a time, once some have been left out.
@@ -51,6 +50,36 @@ impl View {
         let guard = guard(request)?;
         let registry = guard.consensus().registry().clone();
         Ok(Self { client: client(request)?, registry, documents: guard.access().documents().clone() })
+    }
+
+    /// Whether a manifest is blocked, and this client may not examine it. That needs the permission `audit`.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn withholds(&self, digest: &Digest) -> Result<bool, StorageError> {
+        Ok(!self.client.may(Permission::Audit, None) && self.registry.blocked_by(digest)?.is_some())
+    }
+
+    /// Adds the texts of the blocks that stop a manifest, if the client may audit. Returns how many bytes were added.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn add_blocks(
+        &self,
+        digest: &Digest,
+        texts: &mut BTreeMap<DocumentName, String>,
+    ) -> Result<u64, StorageError> {
+        let mut added_bytes = 0;
+        for name in self.registry.blocks_of(digest)? {
+            if self.client.may(Permission::Audit, None)
+                && !texts.contains_key(&name)
+                && let Some(text) = self.registry.document_at(&name, u64::MAX)?.and_then(|(_, version)| version.text)
+            {
+                added_bytes += text.len() as u64;
+                texts.insert(name, text);
+            }
+        }
+        Ok(added_bytes)
     }
 
     /// The client that this view belongs to.

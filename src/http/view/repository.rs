@@ -14,6 +14,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use crate::http::error::HttpError;
 use crate::http::guard::checked_repository;
+use crate::image::ImageGraph;
 
 type Read<T> = Result<T, StorageError>;
 
@@ -41,6 +42,11 @@ impl Repository {
     /// Its name.
     pub(crate) fn name(&self) -> &RepositoryName {
         &self.name
+    }
+
+    /// How its manifests are connected.
+    pub(crate) fn images(&self) -> ImageGraph<'_> {
+        ImageGraph::new(&self.registry, &self.name)
     }
 
     /// Whether it holds anything.
@@ -80,6 +86,16 @@ impl Repository {
     /// The blobs of a manifest that it held at a revision, with their sizes in bytes.
     pub(crate) fn blobs_at(&self, manifest: &ManifestRecord, revision: u64) -> Read<Vec<(Digest, u64)>> {
         self.registry.blobs_at(&self.name, manifest, revision)
+    }
+
+    /// Whether a block stops a manifest, or one below it.
+    pub(crate) fn is_blocked(&self, image: &Digest) -> Read<bool> {
+        for digest in self.images().digests(*image)? {
+            if self.registry.blocked_by(&digest)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether a manifest came from an upstream.

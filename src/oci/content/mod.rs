@@ -103,10 +103,13 @@ impl Content<'_> {
             return body.ok_or_else(|| HttpError::unavailable("the content was just deleted"));
         }
         let pieces = oci.blobs.read(&self.digest, self.size, 0..self.size).await?;
-        let body = pieces.try_fold(BytesMut::new(), |mut body, piece| {
-            body.extend_from_slice(&piece);
-            future::ready(Ok(body))
-        });
+        let body = pieces.try_fold(
+            BytesMut::with_capacity(usize::try_from(self.size).unwrap_or_default()),
+            |mut body, piece| {
+                body.extend_from_slice(&piece);
+                future::ready(Ok(body))
+            },
+        );
         let body = body.await.map_err(|_| HttpError::from(BlobError::Unreachable))?;
         match body.len() as u64 == self.size {
             true => Ok(body.freeze()),

@@ -195,6 +195,30 @@ proptest::proptest! {
 }
 
 #[test]
+fn older_indexes_are_listed_step_by_step_while_others_come_and_go() {
+    let index = |number: usize| format!("put app index{number} - - child");
+    let mut memory = Memory::default();
+    for line in ["level 6".to_owned(), "put app child - -".to_owned()].into_iter().chain((0..1200).map(index)) {
+        done(&memory.one(command(&line)));
+    }
+    let listed = |memory: &Memory| {
+        let prefix = keys::listings(&"app".parse().unwrap(), &digest("child"));
+        memory.rows.keys().filter(|key| key.starts_with(&prefix)).count()
+    };
+    assert_eq!(listed(&memory), 0);
+    done(&memory.one(command("level 7")));
+    assert!((1..=500).contains(&listed(&memory)), "{}", listed(&memory));
+    for number in 0..100 {
+        done(&memory.one(command(&format!("delete-manifest app index{number}"))));
+        done(&memory.one(command(&index(2000 + number / 2))));
+    }
+    let steps =
+        (0..10).take_while(|_| matches!(done(&memory.one(command("collect 10"))), Outcome::Collected(it) if it.more));
+    assert!((1..10).contains(&steps.count()));
+    assert_eq!(listed(&memory), 1200 - 100 + 50);
+}
+
+#[test]
 fn documents_keep_their_versions() {
     check("documents");
     check("unchanged");

@@ -67,6 +67,11 @@ impl Listing {
             listing.revision = page.revision;
             tags.extend(page.tags);
             listing.blocks.extend(page.blocks);
+            for name in page.withheld.iter().filter(|_| target.is_some()) {
+                complain(format_args!(
+                    "warning: {name} is left out: it is blocked, so exporting it needs the permission audit"
+                ));
+            }
             let mut contents = Vec::new();
             for manifest in page.manifests {
                 let digest = manifest.digest;

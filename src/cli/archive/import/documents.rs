@@ -74,7 +74,7 @@ impl Import {
             return Ok(());
         }
         let name = format!("restored-{:.16}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex());
-        let text = Block::write_as(&name, &block.image, &block.reason, &block.digests.iter().copied().collect());
+        let text = block.renamed(&name);
         let is_merged = self.merge_block(block, &name, &text).await?;
         ensure!(is_merged, "block/{name} blocks something else: apply it under another name, and delete it");
         Ok(())
@@ -101,5 +101,8 @@ impl Import {
 /// at, and would no longer do so with a digest.
 fn can_merge(one: &Block, other: &Block) -> bool {
     let digests: BTreeSet<_> = one.digests.iter().chain(&other.digests).collect();
-    one.image == other.image && one.digests.is_empty() == other.digests.is_empty() && digests.len() <= DIGESTS_MAX
+    one.image == other.image
+        && one.stops_any_digest() == other.stops_any_digest()
+        && one.digests.is_empty() == other.digests.is_empty()
+        && digests.len() <= DIGESTS_MAX
 }

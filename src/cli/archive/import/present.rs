@@ -16,7 +16,8 @@ use crate::api::status::ClusterStatus;
 use crate::cli::archive::inventory::ImageKey;
 use crate::cli::archive::listing::list_images;
 use crate::health::members::Blobs;
-use crate::oci::manifest_document::{ManifestDocument, is_index};
+use crate::image::is_index;
+use crate::oci::manifest_document::ManifestDocument;
 
 /// What the registry has, and what has been pushed since.
 #[derive(Default)]

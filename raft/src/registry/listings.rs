@@ -1,0 +1,47 @@
+//! Which indexes list a manifest.
+
+use flotilla_storage::{Digest, StorageError};
+
+use super::Registry;
+use crate::names::RepositoryName;
+use crate::records::Parents;
+use crate::state_machine::{ALL_LISTED, keys};
+
+impl Registry {
+    /// Whether an index of the repository lists a manifest.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn is_in_index(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+        Ok(self.row::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0))
+    }
+
+    /// Up to `limit` indexes of the repository that list a manifest, in key order. Until the upgrade to
+    /// [`crate::level::LISTINGS`] is complete, this walks the repository if there is one.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn indexes_with(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        limit: usize,
+    ) -> Result<Vec<Digest>, StorageError> {
+        if !self.is_in_index(repository, digest)? {
+            return Ok(Vec::new());
+        }
+        if !self.is_listed()? {
+            return self.manifests_where(repository, limit, |record| record.children().contains(digest));
+        }
+        let prefix = keys::listings(repository, digest);
+        let index = |(key, _): (Vec<u8>, Vec<u8>)| {
+            Digest::from_key(&key[prefix.len()..]).ok_or_else(|| StorageError::corrupt("key of an index's entry"))
+        };
+        self.store.scan(&prefix, None, limit)?.into_iter().map(index).collect()
+    }
+
+    /// Whether all indexes have the rows by which they are found.
+    pub(super) fn is_listed(&self) -> Result<bool, StorageError> {
+        Ok(self.row::<Vec<u8>>(&keys::listed())?.is_some_and(|last| last == ALL_LISTED))
+    }
+}

@@ -1,0 +1,99 @@
+//! The manifests of the images to block, wherever they are: in any repository, kept for history, or only at the upstream.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use super::places::Holders;
+use crate::documents::block::DIGESTS_MAX;
+use crate::http::error::{HttpError, blocking_http};
+use crate::image::{Descent, Manifest, Platform};
+use crate::node::Node;
+use crate::oci::extract::Reference;
+use crate::oci::manifests;
+
+/// How long all questions to the upstream may take together.
+const UPSTREAM_LIMIT: Duration = Duration::from_secs(10);
+
+/// The most manifests that one search looks at. With a narrowed block, more are read than blocked.
+const READ_MAX: usize = 10 * DIGESTS_MAX;
+
+/// Reads the manifests for one plan.
+pub(super) struct ManifestSearch<'a> {
+    node: &'a Node,
+    pub(super) holders: Arc<Mutex<Holders>>,
+    /// The repository whose upstream may be asked, and until when.
+    upstream: Option<(RepositoryName, Instant)>,
+    fetched: HashMap<Digest, Manifest>,
+    /// Why the upstream did not answer.
+    pub(super) failure: Option<String>,
+}
+
+impl<'a> ManifestSearch<'a> {
+    pub(super) fn new(node: &'a Node, holders: Holders, cached: Option<RepositoryName>) -> Self {
+        let upstream = cached.map(|repository| (repository, Instant::now() + UPSTREAM_LIMIT));
+        Self { node, holders: Arc::new(Mutex::new(holders)), upstream, fetched: HashMap::new(), failure: None }
+    }
+
+    /// The digest that the upstream has for a reference; `None` if it has none, or is not asked, or fails.
+    pub(super) async fn at_upstream(&mut self, reference: &Reference) -> Option<Digest> {
+        let (repository, until) = self.upstream.as_ref().filter(|_| self.failure.is_none())?;
+        let found = timeout_at(*until, self.node.fetcher.manifest_at_upstream(repository, reference)).await;
+        let found =
+            found.map_or(Err("it does not answer".to_owned()), |found| found.map_err(|error| error.to_string()));
+        let (digest, manifest) = found.map_err(|reason| self.failure = Some(reason)).ok()??;
+        self.fetched.insert(digest, manifest);
+        Some(digest)
+    }
+
+    /// These images with all manifests below them. With `platforms`, only the images for these, and no index.
+    pub(super) async fn below(
+        &mut self,
+        images: &[Digest],
+        platforms: &[Platform],
+    ) -> Result<BTreeSet<Digest>, HttpError> {
+        let (mut descent, mut found) = (Descent::new(images.iter().copied()), BTreeSet::new());
+        let mut perhaps_indexes: HashSet<Digest> = images.iter().copied().collect();
+        while descent.added() <= READ_MAX
+            && let Some(digest) = descent.next()
+        {
+            let index = self.read(digest, perhaps_indexes.contains(&digest)).await?;
+            perhaps_indexes
+                .extend(index.manifests.iter().filter(|entry| entry.is_nested_index()).map(|entry| entry.digest));
+            if platforms.is_empty() {
+                descent.add(index.manifests.iter().map(|entry| entry.digest));
+            } else {
+                descent.add(index.entries_for(platforms).map(|entry| entry.digest));
+            }
+            found.extend((platforms.is_empty() || index.manifests.is_empty()).then_some(digest));
+        }
+        // More than a block can have, so that nothing is left out unnoticed.
+        found.extend(descent);
+        Ok(found)
+    }
+
+    /// An index; empty if the manifest is none, or is nowhere.
+    async fn read(&mut self, digest: Digest, may_be_index: bool) -> Result<Manifest, HttpError> {
+        if !self.fetched.contains_key(&digest) {
+            let holders = self.holders.clone();
+            match blocking_http(move || holders.lock().of(&digest)).await?.pop() {
+                Some((_, record)) if record.manifests.is_empty() => {}
+                Some((_, record)) => {
+                    // A block must not depend on a node that is away.
+                    let Ok(body) = manifests::bytes(&self.node.oci, &digest, &record).await else {
+                        return Ok(Manifest::listing(&record.manifests));
+                    };
+                    return blocking_http(move || Ok::<_, HttpError>(Manifest::read(&body))).await;
+                }
+                None if may_be_index => drop(self.at_upstream(&Reference::Digest(digest)).await),
+                None => {}
+            }
+        }
+        Ok(self.fetched.get(&digest).cloned().unwrap_or_default())
+    }
+}

@@ -1,0 +1,83 @@
+//! Where manifests are stored, in any repository.
+
+use std::collections::BTreeSet;
+
+use flotilla_raft::{ManifestRecord, Registry, RepositoryName};
+use flotilla_storage::{Digest, StorageError};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::image::ImageGraph;
+
+/// How many repositories are read at a time.
+const PAGE: usize = 1000;
+
+/// The most places in a plan, and the most tags and indexes of one manifest among them.
+const PLACES_MAX: usize = 1000;
+const NAMES_MAX: usize = 20;
+
+/// A manifest in a repository that a block would stop.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct BlockedPlace {
+    #[schema(value_type = String)]
+    pub(crate) repository: RepositoryName,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+    pub(crate) tags: Vec<String>,
+}
+
+/// Finds the repositories of manifests. Its methods block.
+pub(super) struct Holders {
+    registry: Registry,
+    /// Those that had one before. The parts and versions of an image are usually in the same few.
+    likely: Vec<RepositoryName>,
+}
+
+impl Holders {
+    pub(super) fn new(registry: Registry, likely: Option<RepositoryName>) -> Self {
+        Self { registry, likely: Vec::from_iter(likely) }
+    }
+
+    /// The repositories that hold a manifest or keep it for history. The state counts them, so the search ends with the last.
+    pub(super) fn of(&mut self, digest: &Digest) -> Result<Vec<(RepositoryName, ManifestRecord)>, StorageError> {
+        let total = usize::try_from(self.registry.manifest_holders(digest)?).unwrap_or(usize::MAX);
+        let (mut found, mut page, mut last) = (Vec::new(), self.likely.clone(), None::<RepositoryName>);
+        let searched = BTreeSet::from_iter(page.clone());
+        while found.len() < total {
+            for repository in page {
+                if found.len() < total
+                    && let Some(record) = ImageGraph::new(&self.registry, &repository).with_deleted().record(digest)?
+                {
+                    self.likely.extend((!searched.contains(&repository)).then(|| repository.clone()));
+                    found.push((repository, record));
+                }
+            }
+            if found.len() == total {
+                break;
+            }
+            page = self.registry.repositories(last.as_ref().map(RepositoryName::as_str), PAGE)?;
+            last = page.last().cloned();
+            if last.is_none() {
+                break;
+            }
+            page.retain(|repository| !searched.contains(repository));
+        }
+        Ok(found)
+    }
+
+    /// The places of these manifests, and of the indexes that contain them.
+    pub(super) fn places(&mut self, digests: &BTreeSet<Digest>) -> Result<Vec<BlockedPlace>, StorageError> {
+        let mut found = BTreeSet::new();
+        for digest in digests {
+            for (repository, _) in self.of(digest)? {
+                let indexes = ImageGraph::new(&self.registry, &repository).containers(*digest, NAMES_MAX)?;
+                found.extend(indexes.into_iter().chain([*digest]).map(|digest| (repository.clone(), digest)));
+            }
+        }
+        let with_tags = |(repository, digest)| {
+            let tags = self.registry.tags_of(&repository, &digest, None, NAMES_MAX)?;
+            Ok(BlockedPlace { repository, digest, tags: tags.into_iter().map(String::from).collect() })
+        };
+        found.into_iter().take(PLACES_MAX).map(with_tags).collect()
+    }
+}

@@ -1,0 +1,60 @@
+//! What operators are told before they block an image.
+
+use std::collections::BTreeSet;
+
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::places::BlockedPlace;
+use super::versions::PlannedVersion;
+use crate::documents::block::Block;
+
+/// What blocking an image means.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct BlockPlan {
+    /// The name of the image for the document.
+    pub(crate) image: String,
+    /// The manifests to block: the chosen versions of a tag, everything below them, and what is blocked already.
+    #[schema(value_type = Vec<String>)]
+    pub(crate) digests: BTreeSet<Digest>,
+    /// Whether the document has to stop the tag whatever it names, because its upstream has not said what that is.
+    #[serde(default)]
+    pub(crate) unresolved: bool,
+    /// Whether only some versions or platforms were asked for. Releases before 0.14 ignore such a request.
+    #[serde(default)]
+    pub(crate) narrowed: bool,
+    /// The images that the tag has named, the newest first.
+    #[serde(default)]
+    pub(crate) versions: Vec<PlannedVersion>,
+    /// Why the block would not stop the image, and what to do; null if it would.
+    pub(crate) incomplete: Option<String>,
+    /// Where they are stored, and the indexes that list them.
+    pub(crate) places: Vec<BlockedPlace>,
+    /// The workloads that use them, and the number of pods in each namespace.
+    pub(crate) used_by: Vec<String>,
+    /// Some of these pods, as `NAMESPACE/NAME`.
+    #[serde(default)]
+    pub(crate) pods: Vec<String>,
+    /// Why new pods may start on machines that have the image; null if the webhooks deny them.
+    #[serde(default)]
+    pub(crate) pods_not_stopped: Option<String>,
+    /// What a block cannot stop.
+    pub(crate) gaps: Vec<String>,
+    /// What else the block leads to.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
+}
+
+impl BlockPlan {
+    /// The document that blocks these digests under the name of this plan.
+    pub(crate) fn text(&self, reason: &str, digests: &BTreeSet<Digest>) -> String {
+        Block::with_unresolved(Block::write(&self.image, reason, digests), self.unresolved)
+    }
+
+    /// Adds a reason to [`BlockPlan::incomplete`].
+    pub(super) fn add_incomplete(&mut self, reason: String) {
+        self.incomplete =
+            Some(self.incomplete.take().map_or(reason.clone(), |first| format!("{first}. Also, {reason}")));
+    }
+}

@@ -1,0 +1,184 @@
+//! What a block means for Kubernetes: what uses the image, and which new pods it would not stop.
+
+use std::collections::BTreeSet;
+
+use flotilla_storage::Digest;
+
+use super::plan::BlockPlan;
+use crate::admission::preview::{Assumption, Placed};
+use crate::documents::block::BlockTarget;
+use crate::documents::image_reference::ImageReference;
+use crate::documents::images::ImageRules;
+use crate::documents::parse_stored;
+use crate::http::error::HttpError;
+use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
+use crate::node::Node;
+use crate::running::used_by;
+
+/// The most pods that a plan names.
+const PODS_MAX: usize = 100;
+
+/// What is known about the Kubernetes cluster.
+pub(super) enum Cluster {
+    /// This node knows none, or was told not to ask.
+    Unknown,
+    Failed(String),
+    Listed(Survey),
+}
+
+impl Cluster {
+    pub(super) async fn of(node: &Node) -> Self {
+        if !node.running.is_connected() {
+            return Self::Unknown;
+        }
+        node.running.survey().await.map_or_else(|error| Self::Failed(error.message()), Self::Listed)
+    }
+
+    fn images(&self) -> impl Iterator<Item = (&String, &Usage)> {
+        let survey = if let Self::Listed(survey) = self { Some(survey) } else { None };
+        survey.into_iter().flat_map(|survey| survey.images.iter().chain(&survey.debuggers))
+    }
+
+    /// The manifests that pods run which name a tag, under any name of its repository, without a digest. Anybody can write
+    /// any digest after a tag, and must not get an image blocked that way.
+    pub(super) fn run_under(&self, image: &ImageReference, is_same: impl Fn(&ImageReference) -> bool) -> Vec<Digest> {
+        let names_tag = |other: ImageReference| other.digest.is_none() && other.tag == image.tag && is_same(&other);
+        let named = self.images().filter(|(text, _)| ImageReference::parse(text).is_ok_and(names_tag));
+        named.flat_map(|(_, usage)| usage.resolved.iter().copied()).collect()
+    }
+}
+
+impl BlockPlan {
+    /// Adds what uses the image, and what the block cannot stop.
+    pub(super) async fn add_pods(
+        &mut self,
+        node: &Node,
+        cluster: &Cluster,
+        target: &BlockTarget,
+        rules: &ImageRules,
+    ) -> Result<(), HttpError> {
+        let users: Vec<_> =
+            cluster.images().filter(|(text, usage)| self.concerns(text, usage, target, rules)).collect();
+        self.used_by = users.iter().flat_map(|(_, usage)| used_by(usage, None)).collect();
+        // A pod that has not pulled its image yet may get the blocked one.
+        let is_stopped = |digest: Option<Digest>| digest.is_none_or(|digest| self.stops(&digest));
+        self.pods = users.iter().flat_map(|(_, usage)| usage.pod_names(is_stopped)).take(PODS_MAX).collect();
+        self.pods_not_stopped = unchecked(node, cluster, &users).or(self.pods_not_stopped.take());
+        let Cluster::Listed(survey) = cluster else { return Ok(()) };
+        if node.config.admission.listen.is_none() {
+            return Ok(());
+        }
+        let by_tag = users.into_iter().filter(|(text, _)| !text.contains('@'));
+        let owners: BTreeSet<&str> =
+            by_tag.clone().flat_map(|(_, usage)| &usage.operators).map(String::as_str).collect();
+        if !owners.is_empty() {
+            self.warnings.push(format!(
+                "once the tag names a fix, new pods of {} get its digest added. An operator that compares images may then \
+                 replace its pods again and again: give it another tag",
+                Vec::from_iter(owners).join(", ")
+            ));
+        }
+        let placed =
+            by_tag.flat_map(|(text, usage)| usage.pods.keys().map(|namespace| (namespace.clone(), text.clone())));
+        self.check_new_pods(node, placed.filter(|(namespace, _)| survey.webhook.includes(namespace)).collect()).await
+    }
+
+    /// Asks admission about pods like those that use the image. One that keeps its tag could start the copy on its machine.
+    async fn check_new_pods(&mut self, node: &Node, placed: Vec<Placed>) -> Result<(), HttpError> {
+        let text = self.text("planned", &self.digests);
+        let Some(applied) = parse_stored(&text).ok().filter(|_| !placed.is_empty()) else { return Ok(()) };
+        let assumption = Assumption::Changed { applied, deleted: Vec::new() };
+        let verdicts = match node.admission.verdicts(placed.as_slice().into(), assumption).await {
+            Ok(verdicts) => verdicts,
+            Err(error) => {
+                self.pods_not_stopped.get_or_insert(format!("admission cannot decide: {}", error.message()));
+                return Ok(());
+            }
+        };
+        let admitted =
+            placed.iter().zip(verdicts).filter(|(_, verdict)| verdict.refusal.is_none() && !verdict.is_pinned);
+        let names: BTreeSet<&str> = admitted.map(|((_, image), _)| image.as_str()).collect();
+        if !names.is_empty() {
+            self.add_incomplete(format!(
+                "pods run it as {}, and new ones would be admitted under that name. Block it as NAME:TAG@DIGEST as well",
+                Vec::from_iter(names).join(" and ")
+            ));
+        }
+        Ok(())
+    }
+
+    fn stops(&self, digest: &Digest) -> bool {
+        self.digests.contains(digest) || self.places.iter().any(|place| place.digest == *digest)
+    }
+
+    /// Whether pods with this name of an image run the blocked manifests, or would.
+    fn concerns(&self, text: &str, usage: &Usage, target: &BlockTarget, rules: &ImageRules) -> bool {
+        let is_named = |image: ImageReference| match (&image.digest, &image.tag) {
+            (Some(digest), _) => self.stops(digest),
+            (None, tag) => {
+                // This registry may have names that it does not know.
+                let repository =
+                    rules.repository_of(&image.registry, &image.repository).unwrap_or(image.repository.clone());
+                let tag = tag.as_ref().map(ToString::to_string).unwrap_or_default();
+                matches!(target, BlockTarget::Image(blocked) if *blocked == image)
+                    || self.places.iter().any(|place| place.repository == repository && place.tags.contains(&tag))
+            }
+        };
+        usage.digests.iter().any(|digest| self.stops(digest)) || ImageReference::parse(text).is_ok_and(is_named)
+    }
+
+    /// Adds the usual limits of a block before those of this plan.
+    pub(super) fn add_gaps(&mut self, cluster: &Cluster, is_cached: bool) {
+        let mut gaps = Vec::new();
+        if self.digests.is_empty() {
+            gaps.push(
+                "the same image under another tag or its digest, because no digest is known: block that as well"
+                    .to_owned(),
+            );
+        }
+        gaps.push(match cluster {
+            Cluster::Failed(error) => format!("pods that run it, which are not listed: {error}"),
+            _ => "pods that are already running: delete them".to_owned(),
+        });
+        match cluster {
+            Cluster::Listed(Survey { webhook: WebhookReach::None, .. }) => {
+                gaps.push(
+                    "new pods on machines that have the image, because the webhooks are not installed".to_owned(),
+                );
+            }
+            Cluster::Listed(Survey { webhook: WebhookReach::All { except, fails_open }, .. }) => {
+                let except = Vec::from_iter(except.iter().map(String::as_str)).join(", ");
+                gaps.extend(
+                    (!except.is_empty()).then(|| format!("new pods in namespaces without the webhooks: {except}")),
+                );
+                gaps.extend(
+                    fails_open
+                        .then(|| "new pods while no node answers the webhooks (failurePolicy: Ignore)".to_owned()),
+                );
+                gaps.push("new pods in other clusters, unless they call these webhooks".to_owned());
+            }
+            _ => gaps.push("new pods in clusters and namespaces without the webhooks".to_owned()),
+        }
+        if is_cached && !matches!(cluster, Cluster::Listed(survey) if survey.has_no_fallback) {
+            gaps.push("machines that ask the upstream after a refusal here, unless `flotilla node-setup` runs with --no-fallback".to_owned());
+        }
+        self.gaps.splice(..0, gaps);
+    }
+}
+
+/// Why new pods with the image may not be checked, if there is a reason to think so.
+fn unchecked(node: &Node, cluster: &Cluster, users: &[(&String, &Usage)]) -> Option<String> {
+    match cluster {
+        _ if node.config.admission.listen.is_none() => Some("this node does not serve the webhooks".to_owned()),
+        Cluster::Unknown => None,
+        Cluster::Failed(_) => Some("it is not known which images pods run".to_owned()),
+        Cluster::Listed(Survey { webhook: WebhookReach::None, .. }) => {
+            Some("the webhooks are not installed".to_owned())
+        }
+        Cluster::Listed(survey) => {
+            let mut namespaces = users.iter().flat_map(|(_, usage)| usage.pods.keys());
+            let namespace = namespaces.find(|namespace| !survey.webhook.includes(namespace))?;
+            Some(format!("it is used in {namespace}, which the webhooks leave out"))
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! How the manifests of a repository are connected, by the state of this node.
+
+use std::ops::ControlFlow;
+
+use flotilla_raft::{ManifestRecord, Referrer, Registry, RepositoryName};
+use flotilla_storage::{Digest, StorageError};
+
+use super::companion::Companion;
+use super::descent::Descent;
+
+/// The most referrers of one manifest that are read.
+const REFERRERS_MAX: usize = 10_000;
+
+type Read<T> = Result<T, StorageError>;
+
+/// The manifests of one repository. Its methods block, and fail only if data is damaged.
+#[derive(Clone, Copy)]
+pub(crate) struct ImageGraph<'a> {
+    pub(super) registry: &'a Registry,
+    pub(super) repository: &'a RepositoryName,
+    revision: u64,
+    has_deleted: bool,
+}
+
+impl<'a> ImageGraph<'a> {
+    /// The manifests that exist now.
+    pub(crate) fn new(registry: &'a Registry, repository: &'a RepositoryName) -> Self {
+        Self { registry, repository, revision: u64::MAX, has_deleted: false }
+    }
+
+    /// Leaves out what was added after an applied revision.
+    pub(crate) fn at(self, revision: u64) -> Self {
+        Self { revision, ..self }
+    }
+
+    /// Includes deleted manifests that are kept for history, as parts of images.
+    pub(crate) fn with_deleted(self) -> Self {
+        Self { has_deleted: true, ..self }
+    }
+
+    /// A manifest, if it is here.
+    pub(crate) fn record(&self, digest: &Digest) -> Read<Option<ManifestRecord>> {
+        let mut record = self.registry.manifest(self.repository, digest)?;
+        if record.is_none() && self.has_deleted {
+            record = self.registry.former_manifest(self.repository, digest)?.map(|former| former.record);
+        }
+        Ok(record.filter(|record| record.revision <= self.revision))
+    }
+
+    /// The manifests that an index lists. An entry of an unknown type counts if it is here as a manifest.
+    pub(crate) fn entries(&self, index: &ManifestRecord) -> Read<Vec<Digest>> {
+        let mut entries = index.manifests.clone();
+        for digest in &index.either {
+            entries.extend(self.record(digest)?.map(|_| *digest));
+        }
+        Ok(entries)
+    }
+
+    /// A manifest and all below it: nested indexes, platforms and BuildKit's attestations. Those that are not here have no record.
+    pub(crate) fn manifests(&self, image: Digest) -> Read<Vec<(Digest, Option<ManifestRecord>)>> {
+        let (mut descent, mut found) = (Descent::new([image]), Vec::new());
+        while let Some(digest) = descent.next() {
+            let record = self.record(&digest)?;
+            if let Some(record) = &record {
+                descent.add(self.entries(record)?);
+            }
+            found.push((digest, record));
+        }
+        Ok(found)
+    }
+
+    /// The digests of [`ImageGraph::manifests`].
+    pub(crate) fn digests(&self, image: Digest) -> Read<Vec<Digest>> {
+        Ok(self.manifests(image)?.into_iter().map(|(digest, _)| digest).collect())
+    }
+
+    /// All manifests that belong to these images: those below them, and everything that is attached to any of these.
+    pub(crate) fn whole(&self, images: impl IntoIterator<Item = Digest>) -> Read<Vec<Digest>> {
+        let (mut descent, mut found) = (Descent::new(images), Vec::new());
+        while let Some(digest) = descent.next() {
+            if let Some(record) = self.record(&digest)? {
+                descent.add(self.entries(&record)?);
+            }
+            descent.add(self.attachments(&digest)?);
+            found.push(digest);
+        }
+        Ok(found)
+    }
+
+    /// The manifests that are attached to one, in every layout.
+    pub(crate) fn attachments(&self, subject: &Digest) -> Read<Vec<Digest>> {
+        let mut found = self.referrers(subject, |digest, _| digest)?;
+        for kind in Companion::ALL {
+            found.extend(self.companion(subject, kind)?);
+        }
+        Ok(found)
+    }
+
+    /// What `keep` makes of each manifest that names this one as its subject. Their annotations may be too large to keep.
+    pub(crate) fn referrers<T>(&self, subject: &Digest, keep: impl Fn(Digest, Referrer) -> T) -> Read<Vec<T>> {
+        let mut found = Vec::new();
+        self.registry.referrers(self.repository, subject, None, |digest, referrer| {
+            found.push(keep(digest, referrer));
+            if found.len() < REFERRERS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        Ok(found)
+    }
+
+    /// The manifest under a tag that is named after `subject`.
+    pub(crate) fn companion(&self, subject: &Digest, kind: Companion) -> Read<Option<Digest>> {
+        let Some(tag) = kind.tag(subject) else { return Ok(None) };
+        Ok(self.registry.tag_at(self.repository, &tag, self.revision)?.and_then(|(_, version)| version.digest))
+    }
+
+    /// Whether a manifest lists nothing but referrers, as clients write it under the tag of their subject.
+    pub(crate) fn is_index_of_referrers(&self, digest: &Digest) -> Read<bool> {
+        // An image has at least a config.
+        let Some(index) = self.record(digest)?.filter(|record| record.blobs.is_empty()) else { return Ok(false) };
+        for entry in self.entries(&index)? {
+            if self.record(&entry)?.is_some_and(|entry| entry.subject.is_none()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The manifest that a referrer is attached to, whether or not that is here.
+    pub(crate) fn subject_of(&self, digest: &Digest) -> Read<Option<Digest>> {
+        Ok(self.record(digest)?.and_then(|record| record.subject))
+    }
+
+    /// Whether an index lists a manifest, which need not be here.
+    pub(crate) fn is_listed(&self, digest: &Digest) -> Read<bool> {
+        self.registry.is_in_index(self.repository, digest)
+    }
+
+    /// Up to `limit` indexes that contain a manifest, directly or through other indexes. The innermost come first.
+    pub(crate) fn containers(&self, digest: Digest, limit: usize) -> Read<Vec<Digest>> {
+        let (mut ascent, mut found) = (Descent::new([digest]), Vec::new());
+        while found.len() < limit
+            && let Some(next) = ascent.next()
+        {
+            if next != digest {
+                if self.record(&next)?.is_none() {
+                    continue;
+                }
+                found.push(next);
+            }
+            ascent.add(self.registry.indexes_with(self.repository, &next, limit)?);
+        }
+        Ok(found)
+    }
+
+    /// The indexes that contain a manifest and have attachments. cosign only signs the index, unless it is told otherwise, so
+    /// an image that is named by the digest of its platform depends on them.
+    pub(crate) fn signed_containers(&self, digest: Digest) -> Read<Vec<Digest>> {
+        let mut signed = Vec::new();
+        for index in self.containers(digest, Self::SIGNING_MAX)? {
+            if !self.attachments(&index)?.is_empty() {
+                signed.push(index);
+            }
+        }
+        Ok(signed)
+    }
+
+    /// How many indexes that contain an image are searched for its signatures.
+    pub(crate) const SIGNING_MAX: usize = 64;
+}

@@ -1,0 +1,78 @@
+//! The kind of machine that an image is for.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde_json::Value;
+
+/// An operating system and an architecture, such as `linux/arm64`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Platform {
+    os: String,
+    architecture: String,
+    /// Such as `v7`; empty if it is not given.
+    variant: String,
+    /// Images for Windows only run on the same version. Empty if it is not given.
+    pub(crate) os_version: String,
+}
+
+impl Platform {
+    /// Reads the platform of a descriptor, or the configuration of an image. `None` if it names none.
+    pub(crate) fn of(fields: &Value) -> Option<Self> {
+        let text = |name: &str| fields[name].as_str().map(str::to_owned);
+        Some(Self {
+            os: text("os")?,
+            architecture: text("architecture")?,
+            variant: text("variant").unwrap_or_default(),
+            os_version: text("os.version").unwrap_or_default(),
+        })
+    }
+
+    /// Whether any machine has it. BuildKit lists attestations under `unknown/unknown`.
+    pub(crate) fn is_real(&self) -> bool {
+        !self.os.is_empty() && self.os != "unknown"
+    }
+
+    /// Whether `other` is this platform. Without a variant, this one stands for all variants.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        // The only variant that arm64 had for a long time is usually left out.
+        let variant = if other.variant.is_empty() && other.architecture == "arm64" { "v8" } else { &other.variant };
+        self.os == other.os
+            && self.architecture == other.architecture
+            && (self.variant.is_empty() || self.variant == variant)
+    }
+}
+
+impl FromStr for Platform {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parts: Vec<&str> = text.trim().split('/').collect();
+        let (os, architecture, variant) = match parts[..] {
+            [os, architecture] if !parts.contains(&"") => (os, architecture, ""),
+            [os, architecture, variant] if !parts.contains(&"") => (os, architecture, variant),
+            _ => return Err("expected OS/ARCHITECTURE or OS/ARCHITECTURE/VARIANT, such as linux/amd64"),
+        };
+        Ok(Self { os: os.into(), architecture: architecture.into(), variant: variant.into(), ..Self::default() })
+    }
+}
+
+impl fmt::Display for Platform {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.variant.is_empty() { "" } else { "/" };
+        write!(out, "{}/{}{separator}{}", self.os, self.architecture, self.variant)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_platform_without_a_variant_covers_all_variants() {
+        let covers = |one: &str, other: &str| one.parse::<Platform>().unwrap().covers(&other.parse().unwrap());
+        assert!(covers("linux/arm", "linux/arm/v7") && covers("linux/arm64/v8", "linux/arm64"));
+        assert!(!covers("linux/arm/v6", "linux/arm/v7") && !covers("linux/arm", "linux/arm64"));
+        assert!(["amd64", "linux/", "a/b/c/d"].iter().all(|text| text.parse::<Platform>().is_err()));
+    }
+}
