@@ -153,7 +153,12 @@ fn a_block_follows_what_pods_run_and_previews_agree_with_admission() -> Result<(
         run_pod(&kubernetes, "copy", "else.example/tool:v1", &hostile.digest).await?;
         let block = async |image: &str| command(cluster, &["block", image, "--reason", "x", "--yes"]).await;
         let (done, said) = block("hub.example/tool:v1").await?;
-        for line in ["Pod default/scan", "pods of Scanner default/scan", "pods run it as else.example/tool:v1"] {
+        for line in [
+            "Pod default/scan",
+            "Scanner default/scan get its digest",
+            "default/liar names this tag",
+            "pods run it as else.example/tool:v1",
+        ] {
             ensure!(!done && said.contains(line) && !said.contains("no new pods"), "{line}: {said}");
         }
         client.manifest("hub/tool", &hostile.digest).await?.expect(&[403])?;

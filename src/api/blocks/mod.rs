@@ -22,6 +22,7 @@ use crate::http::request::{header, query, query_all};
 use crate::http::revision::at_revision;
 use crate::http::view::View;
 use crate::image::Platform;
+use crate::kubernetes::survey::Usage;
 use crate::node::Node;
 use crate::oci::extract::Reference;
 use crate::timestamp::{now, rfc3339};
@@ -148,13 +149,14 @@ impl<'a> Planner<'a> {
         let mut search = ManifestSearch::new(self.node, holders, upstream);
         let narrowed = *choice != VersionChoice::All || !platforms.is_empty();
         let mut plan = BlockPlan { narrowed, ..BlockPlan::default() };
-        let (mut versions, mut is_resolved) = (Versions::default(), true);
+        let (mut versions, mut users, mut is_resolved) = (Versions::default(), Vec::new(), true);
         match target {
             BlockTarget::Digest(digest) | BlockTarget::Image(ImageReference { digest: Some(digest), .. }) => {
                 versions.entry(*digest);
             }
             BlockTarget::Image(image) => {
-                versions = self.versions(image, cluster, &mut search).await?;
+                users = cluster.with_tag(image, |other| self.is_same(image, other));
+                versions = self.versions(image, &users, &mut search).await?;
                 is_resolved = !self.is_cached || (!is_quick && search.failure.is_none());
             }
         }
@@ -193,25 +195,26 @@ impl<'a> Planner<'a> {
         // Without a digest, a block stops its tag at any level.
         plan.unresolved =
             !is_resolved && !plan.digests.is_empty() && self.node.consensus.level() >= level::UNRESOLVED_BLOCKS;
+        plan.add_written_digests(&users);
         self.explain(&mut plan, is_known, search.failure).await?;
         Ok(plan)
     }
 
-    /// What a tag has named according to its history, its upstream and its pods.
+    /// Whether another reference names the same repository as the one that was asked for.
+    fn is_same(&self, asked: &ImageReference, other: &ImageReference) -> bool {
+        let is_here = self.repository.is_some()
+            && self.rules.repository_of(&other.registry, &other.repository) == self.repository;
+        is_here || (!self.is_short() && other.name() == asked.name())
+    }
+
+    /// What a tag has named according to its history, its upstream and its `users`.
     async fn versions(
         &self,
         image: &ImageReference,
-        cluster: &Cluster,
+        users: &[&Usage],
         search: &mut ManifestSearch<'_>,
     ) -> Result<Versions, HttpError> {
-        let is_same = |other: &ImageReference| match &self.repository {
-            Some(repository) => {
-                self.rules.repository_of(&other.registry, &other.repository).as_ref() == Some(repository)
-                    || (!self.is_short() && other.name() == image.name())
-            }
-            None => other.name() == image.name(),
-        };
-        let run = cluster.run_under(image, is_same);
+        let run: Vec<Digest> = users.iter().flat_map(|usage| usage.resolved.iter().copied()).collect();
         let Some((repository, tag)) = self.repository.clone().zip(image.tag.clone()) else {
             let mut versions = Versions::default();
             run.into_iter().for_each(|digest| versions.entry(digest).current = true);

@@ -39,12 +39,13 @@ impl Cluster {
         survey.into_iter().flat_map(|survey| survey.images.iter().chain(&survey.debuggers))
     }
 
-    /// The manifests that pods run which name a tag, under any name of its repository, without a digest. Anybody can write
-    /// any digest after a tag, and must not get an image blocked that way.
-    pub(super) fn run_under(&self, image: &ImageReference, is_same: impl Fn(&ImageReference) -> bool) -> Vec<Digest> {
-        let names_tag = |other: ImageReference| other.digest.is_none() && other.tag == image.tag && is_same(&other);
-        let named = self.images().filter(|(text, _)| ImageReference::parse(text).is_ok_and(names_tag));
-        named.flat_map(|(_, usage)| usage.resolved.iter().copied()).collect()
+    /// What uses a tag, under any name of its repository, with or without a digest.
+    pub(super) fn with_tag(&self, image: &ImageReference, is_same: impl Fn(&ImageReference) -> bool) -> Vec<&Usage> {
+        let names_tag = |other: ImageReference| other.tag == image.tag && is_same(&other);
+        self.images()
+            .filter(|(text, _)| ImageReference::parse(text).is_ok_and(names_tag))
+            .map(|(_, usage)| usage)
+            .collect()
     }
 }
 
@@ -107,6 +108,20 @@ impl BlockPlan {
         Ok(())
     }
 
+    /// Lists the pods that name the tag with a digest that is no known version of it. Anybody can write any digest after a tag,
+    /// and must not get an image blocked that way.
+    pub(super) fn add_written_digests(&mut self, users: &[&Usage]) {
+        let is_known =
+            |digest: &Digest| self.stops(digest) || self.versions.iter().any(|version| version.digest == *digest);
+        let unknown = users.iter().flat_map(|usage| usage.digests.iter().map(move |digest| (usage, *digest)));
+        let lines = unknown.filter(|(_, digest)| !is_known(digest)).filter_map(|(usage, digest)| {
+            let pod = usage.pod_names(|runs| runs == Some(digest)).into_iter().next()?;
+            Some(format!("the pod {pod} names this tag with {digest}, which is not blocked. If it is bad, block it by that digest"))
+        });
+        let lines: Vec<String> = lines.take(PODS_MAX).collect();
+        self.warnings.extend(lines);
+    }
+
     fn stops(&self, digest: &Digest) -> bool {
         self.digests.contains(digest) || self.places.iter().any(|place| place.digest == *digest)
     }
@@ -141,11 +156,8 @@ impl BlockPlan {
             _ => "pods that are already running: delete them".to_owned(),
         });
         match cluster {
-            Cluster::Listed(Survey { webhook: WebhookReach::None, .. }) => {
-                gaps.push(
-                    "new pods on machines that have the image, because the webhooks are not installed".to_owned(),
-                );
-            }
+            // The plan says so already.
+            Cluster::Listed(Survey { webhook: WebhookReach::None, .. }) => {}
             Cluster::Listed(Survey { webhook: WebhookReach::All { except, fails_open }, .. }) => {
                 let except = Vec::from_iter(except.iter().map(String::as_str)).join(", ");
                 gaps.extend(

@@ -177,7 +177,7 @@ impl Export {
             self.everything || index.manifests.iter().all(|entry| entry.media_type != DOCUMENTS),
             "{archive} has exports with --everything: use it again, or choose another directory"
         );
-        Ok(Previous { revision, has_images: !index.manifests.is_empty() })
+        Ok(Previous { revision, has_images: index.manifests.iter().any(Descriptor::is_manifest) })
     }
 
     /// Writes what the archive lacks of the current revision, except the images in `earlier`. `None` if images were deleted
