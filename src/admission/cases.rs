@@ -194,7 +194,7 @@ impl Facts for Written {
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {
         let counts =
             |statement: &Statement| image.digest.is_some_and(|digest| statement.check(&digest, demand, now_ms).is_ok());
-        Ok(if self.statements.iter().any(counts) { Proof::Found } else { Proof::Missing })
+        Ok(if self.statements.iter().any(counts) { Proof::Found } else { Proof::Missing(None) })
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) trait Facts {
     }
     /// Whether an image has a signed statement.
     fn proof(&self, _: &Known, _: &Demand, _now_ms: u64) -> Result<Proof, StorageError> {
-        Ok(Proof::Missing)
+        Ok(Proof::Missing(None))
     }
 }
 
@@ -147,8 +147,8 @@ pub(crate) enum Reason {
     Unmet(Requirement),
     /// The image is blocked, for this reason.
     Blocked(Blocked, String),
-    /// The image lacks this signed statement.
-    Unsigned(Demand),
+    /// The image lacks this signed statement, perhaps for this cause.
+    Unsigned(Demand, Option<String>),
     /// It is not known whether the image has a signed statement, for this reason.
     Undecided(String),
 }
@@ -173,8 +173,8 @@ impl Reason {
             Self::Unmet(Requirement::ImmutableTag) => "its tag can be moved",
             Self::Unmet(Requirement::MaxAge) => "too old, or not here",
             Self::Blocked(..) => "blocked",
-            Self::Unsigned(demand) if demand.kind == APPROVAL => "not signed",
-            Self::Unsigned(_) => "not attested",
+            Self::Unsigned(demand, _) if demand.kind == APPROVAL => "not signed",
+            Self::Unsigned(..) => "not attested",
             Self::Undecided(_) => "signatures unavailable",
         }
     }
@@ -215,7 +215,8 @@ impl fmt::Display for Reason {
                 "its tag named an image that is blocked ({reason}), and machines may still have it; add the digest of the \
                  current one, as the mutating webhook does"
             ),
-            Self::Unsigned(demand) => write!(out, "it has no {demand}{SEE_EXPLAIN}"),
+            Self::Unsigned(demand, None) => write!(out, "it has no {demand}{SEE_EXPLAIN}"),
+            Self::Unsigned(demand, Some(cause)) => write!(out, "it has no {demand} ({cause}){SEE_EXPLAIN}"),
             Self::Undecided(reason) => write!(out, "its signatures cannot be checked now: {reason}; try again"),
         }
     }
@@ -372,7 +373,7 @@ fn judge(
         decision.images.push(Judged { image: image.clone(), digest, needs_digest });
         let mut found = findings(facts, &selected, subject, image, &known);
         let lacks_signature = |finding: &Finding| {
-            finding.effect == Effect::Deny && matches!(finding.reason, Reason::Unsigned(_) | Reason::Undecided(_))
+            finding.effect == Effect::Deny && matches!(finding.reason, Reason::Unsigned(..) | Reason::Undecided(_))
         };
         // With its signature it would have been pinned, so the missing digest is only a consequence.
         if digest.is_some() && found.iter().any(lacks_signature) && is_pinned(policies, subject, Pin::Pods) {
@@ -538,7 +539,8 @@ fn objections<'a>(
                     match known.proofs.get(demand) {
                         Some(Proof::Found) => {}
                         Some(Proof::Undecided(reason)) => object(Reason::Undecided(reason.clone())),
-                        Some(Proof::Missing) | None => object(Reason::Unsigned(demand.clone())),
+                        Some(Proof::Missing(cause)) => object(Reason::Unsigned(demand.clone(), cause.clone())),
+                        None => object(Reason::Unsigned(demand.clone(), None)),
                     }
                 }
             }

@@ -178,16 +178,18 @@ impl Facts for AsOf<'_> {
     }
 
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {
-        let mut unread = None;
-        let is_found = self.any_signature(image, demand, &self.signers_of(demand), |_, subject, attached| {
+        let (signers, mut unread, mut objection) = (self.signers_of(demand), None, None);
+        let is_found = self.any_signature(image, demand, &signers, |_, subject, attached| {
             match attached.statement {
-                Ok(statement) => statement.check(subject, demand, now_ms).is_ok(),
-                Err(Unusable::Unread(reason)) => {
-                    unread.get_or_insert(reason);
-                    false
-                }
-                Err(Unusable::Invalid(_)) => false,
+                Ok(statement) => match statement.check(subject, demand, now_ms) {
+                    Ok(()) => return true,
+                    Err(reason) if statement.kind == demand.kind => drop(objection.get_or_insert(reason)),
+                    Err(_) => {}
+                },
+                Err(Unusable::Unread(reason)) => drop(unread.get_or_insert(reason)),
+                Err(Unusable::Invalid(reason)) => drop(objection.get_or_insert(reason)),
             }
+            false
         })?;
         if is_found {
             return Ok(Proof::Found);
@@ -203,6 +205,13 @@ impl Facts for AsOf<'_> {
             failed = self.lookups.fetch_signatures(repository, *subject).err().or(failed.take());
             Ok(false)
         })?;
-        Ok(failed.or(unread).map_or(Proof::Missing, Proof::Undecided))
+        let cause = match (&image.repository, image.digest, objection) {
+            _ if signers.is_empty() => Some("no such signer exists".to_owned()),
+            (_, _, Some(objection)) => Some(format!("one does not count, because {objection}")),
+            (None, ..) => Some(format!("{} is neither an upstream nor in registry_names", image.reference.registry)),
+            (Some(repository), None, _) => Some(format!("{repository} has no such tag")),
+            _ => None,
+        };
+        Ok(failed.or(unread).map_or(Proof::Missing(cause), Proof::Undecided))
     }
 }

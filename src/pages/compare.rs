@@ -55,6 +55,8 @@ pub(super) async fn show(
         h1 { "Comparison of " a href=(address(&repository, one)) { (one) } " and " a href=(address(&repository, other)) { (other) } }
         @if images[0].digest == images[1].digest {
             p.verdict { "Both are the same image." }
+        } @else if images.iter().any(|image| image.document.is_null()) {
+            p.notice { "They cannot be compared: a manifest is too large or blocked." }
         } @else {
             @if !names.is_empty() { ul { @for name in names.into_iter().take(LINES_MAX) {
                 li { @match platforms.each_ref().map(|platforms| platforms.get(name)) {

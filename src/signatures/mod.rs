@@ -76,7 +76,8 @@ impl Statement {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Proof {
     Found,
-    Missing,
+    /// With the cause, if there is more to say than that nothing is attached.
+    Missing(Option<String>),
     /// A signature that may count cannot be read now, for this reason.
     Undecided(String),
 }

@@ -191,7 +191,7 @@ fn credentials_reach_a_named_login_server_and_never_follow_a_redirect() -> Resul
                 None => challenge(&realm).filter(|_| login(request) != Some("Bearer private")),
             }
         });
-        let file = credentials(target, "hub.example")?;
+        let file = credentials(target, &proxy.url)?;
         let with = |more: &str| {
             settings(&proxy.url, "").replace("fresh_for", &format!("credentials: '{file}', {more} fresh_for"))
         };

@@ -128,7 +128,15 @@ fn a_digest_after_the_tag_lifts_no_requirement() -> Result<()> {
 fn no_key_is_taken_from_the_bundle() -> Result<()> {
     signing(async |it| {
         Key::new()?.sign(&it.client, "app", &it.digest).await?;
-        it.denies("signed", APP, "signature by an unknown key: does not count").await
+        it.denies("signed", APP, "signature by an unknown key: does not count").await?;
+        for (image, cause) in [
+            (APP, "(one does not count, because it was not made with the key"),
+            ("reg.example/app:v9", "(app has no such tag)"),
+            ("else.example/app:v1", "(else.example is neither an upstream"),
+        ] {
+            it.denies("signed", image, cause).await?;
+        }
+        Ok(())
     })
 }
 

@@ -224,8 +224,8 @@ impl<'a> Planner<'a> {
         let mut versions = blocking_http(move || Versions::stored(&registry, &repository, &tag, &run)).await?;
         match search.at_upstream(&reference).await {
             Some(digest) => versions.set_current(Some(digest)),
-            // The version that is stored here may be the good one before it.
-            None if self.is_cached && (self.asked.is_quick || search.failure.is_some()) => versions.set_current(None),
+            // The version that is stored here may be the good one before it, so the upstream is asked first.
+            None if self.is_cached && self.asked.is_quick => versions.set_current(None),
             None => {}
         }
         Ok(versions)
@@ -274,7 +274,7 @@ impl<'a> Planner<'a> {
                 let message = format!("{repository} has no such tag, now or in its history");
                 return Err(HttpError::not_found(Code::ManifestUnknown, message));
             }
-            (_, Some(repository), _) if !is_known => plan.add_incomplete(format!(
+            (_, Some(repository), _) if !is_known && plan.digests.is_empty() => plan.add_incomplete(format!(
                 "no image has this tag, in {repository} or elsewhere, so only its name is blocked. Check the name"
             )),
             _ => {}

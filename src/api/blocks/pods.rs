@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_raft::level;
 use flotilla_storage::Digest;
 
 use super::plan::BlockPlan;
@@ -182,6 +183,9 @@ impl BlockPlan {
 fn unchecked(node: &Node, cluster: &Cluster, users: &[(&String, &Usage)]) -> Option<String> {
     match cluster {
         _ if node.config.admission.listen.is_none() => Some("this node does not serve the webhooks".to_owned()),
+        _ if node.consensus.level() < level::LISTINGS => Some(
+            "the upgrade is not complete, and earlier releases admit tags that have moved or were deleted".to_owned(),
+        ),
         Cluster::Unknown => None,
         Cluster::Failed(_) => Some("it is not known which images pods run".to_owned()),
         Cluster::Listed(Survey { webhook: WebhookReach::None, .. }) => {

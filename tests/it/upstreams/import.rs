@@ -101,7 +101,7 @@ fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()>
         let image = Image::random(&mut rand::rng(), &[50_000; 12]);
         let pushed = origin.client().logged_in("ci", "secret").push("library/app", "v1", &image, Way::Put).await?;
 
-        let credentials = json!({"auths": {"hub.example": {"username": "ci", "password": "secret"}}}).to_string();
+        let credentials = json!({"auths": {&origin.url: {"username": "ci", "password": "secret"}}}).to_string();
         let (wrapper, program) = (place("flotilla"), binary()?.canonicalize()?);
         fs::write(&wrapper, format!("#!/bin/sh\nHUB='{credentials}' exec {} \"$@\"\n", program.display()))?;
         fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
