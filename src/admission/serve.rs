@@ -118,7 +118,9 @@ async fn review(
     payload: web::Payload,
 ) -> Result<(Box<WebhookAnswer>, Option<String>), HttpResponse> {
     let began = Instant::now();
-    admission.check_caller(request)?;
+    if let Some(refusal) = admission.refuse_stranger(request) {
+        return Err(refusal);
+    }
     *admission.called.lock() = Some(began);
     let limit = deadline(query(request, "timeout").as_deref());
     let mut memory = admission.bodies.share();
@@ -235,13 +237,13 @@ fn log(answer: &WebhookAnswer, took: Duration) {
 }
 
 impl Admission {
-    /// Refuses callers that `admission.callers` does not name. A review would show them which private images exist.
-    fn check_caller(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+    /// The response to a caller that `admission.callers` does not name. A review would show it which private images exist.
+    fn refuse_stranger(&self, request: &HttpRequest) -> Option<HttpResponse> {
         let (callers, address) =
             (&self.config.admission.callers, request.peer_addr().map(|peer| peer.ip().to_canonical()));
         if callers.is_empty() || address.is_some_and(|address| callers.iter().any(|network| network.contains(&address)))
         {
-            return Ok(());
+            return None;
         }
         let address = address.map(|address| address.to_string()).unwrap_or_default();
         let mut refused = self.refused_caller.lock();
@@ -249,7 +251,7 @@ impl Admission {
             tracing::warn!(target: "flotilla::admission", address, "refused a review: admission.callers does not name its sender");
             *refused = Some((address.clone(), Instant::now()));
         }
-        Err(HttpResponse::Forbidden().body(format!("admission.callers does not name {address}\n")))
+        Some(HttpResponse::Forbidden().body(format!("admission.callers does not name {address}\n")))
     }
 
     /// The address of a caller that was refused lately, if no other was accepted. It may be the API server.

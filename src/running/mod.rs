@@ -39,6 +39,9 @@ const REPORT_WITHIN: Duration = Duration::from_secs(50);
 /// The same for a block or a new policy, which may be urgent, and can do without the lists.
 const PREVIEW_WITHIN: Duration = Duration::from_secs(10);
 
+/// How many images would start and how many would not, and how many pods run blocked ones.
+type Counts = ([usize; 2], u64);
+
 /// Answers questions about what runs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Running {
@@ -50,8 +53,8 @@ pub(crate) struct Running {
     fetcher: Fetcher,
     admission: Arc<Admission>,
     kubernetes: Option<Kubernetes>,
-    /// How many images would start and how many would not, and how many pods run blocked ones, by the last count.
-    counted: Arc<Mutex<Option<([usize; 2], u64)>>>,
+    /// The last count.
+    counted: Arc<Mutex<Option<Counts>>>,
 }
 
 impl Running {
