@@ -125,6 +125,11 @@ impl Descriptor {
         INDEX_TYPES.contains(&self.media_type.as_str())
     }
 
+    /// Whether it calls itself one of BuildKit's attestations.
+    pub(crate) fn is_attestation(&self) -> bool {
+        self.annotation("vnd.docker.reference.type") == "attestation-manifest"
+    }
+
     /// The image that it describes, if it is one of BuildKit's attestations.
     pub(crate) fn attested(&self) -> Option<Digest> {
         self.annotation(ATTESTED).parse().ok()

@@ -435,7 +435,7 @@ fn children(repository: &Repository, image: &Image, sizes: &[Option<u64>]) -> Ma
                 td.name { a href=(address(repository, child.digest)) {
                     @match platform(child.platform.as_ref()) {
                         Some(platform) => (platform),
-                        None if child.attested().is_some() => {
+                        None if child.is_attestation() => {
                             "Attestation: how " (attested(children, child)) " was built"
                         }
                         None if child.is_nested_index() => "Another index",
