@@ -88,7 +88,7 @@ impl Fetcher {
     }
 
     async fn uploaded_image(&self, cached: &Cached, digest: &Digest) -> Result<SystemTime, RemoteError> {
-        let (mut descent, mut newest) = (Descent::new([*digest]), SystemTime::UNIX_EPOCH);
+        let (mut descent, mut newest) = (Descent::new([*digest]), None);
         for _ in 0..DATED_MAX {
             let Some(digest) = descent.next() else { break };
             let body = self.remote(cached)?.manifest(&Reference::Digest(digest)).await?.body;
@@ -96,19 +96,15 @@ impl Fetcher {
             let added = descent.added();
             descent.add(manifest.manifests.iter().filter(|entry| entry.attested().is_none()).map(|entry| entry.digest));
             if descent.added() == added {
-                newest = newest.max(self.uploaded(cached, &manifest).await?);
+                newest = newest.max(Some(self.uploaded(cached, &manifest).await?));
             }
         }
-        Ok(newest)
+        newest.ok_or_else(|| unknown_age(cached))
     }
 
     /// When the newest part was uploaded.
     async fn uploaded(&self, cached: &Cached, dated: &Manifest) -> Result<SystemTime, RemoteError> {
-        let unknown = || {
-            let registry = cached.upstream.registry();
-            let message = format!("cannot find out how long {registry} has had this image, which min_age requires");
-            RemoteError::new(StatusCode::FORBIDDEN, message)
-        };
+        let unknown = || unknown_age(cached);
         let config = dated.config.as_ref().ok_or_else(unknown)?;
         let answer = self.remote(cached)?.blob(&config.digest, 0).await?;
         let mut newest = answer.modified;
@@ -133,6 +129,12 @@ impl Fetcher {
         }
         newest.ok_or_else(unknown)
     }
+}
+
+fn unknown_age(cached: &Cached) -> RemoteError {
+    let registry = cached.upstream.registry();
+    let message = format!("cannot find out how long {registry} has had this image, which min_age requires");
+    RemoteError::new(StatusCode::FORBIDDEN, message)
 }
 
 fn old_enough(cached: &Cached, uploaded: SystemTime) -> Result<(), RemoteError> {

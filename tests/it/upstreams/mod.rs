@@ -18,7 +18,7 @@ use chaos_tests::webhooks::{Hook, pod};
 use futures::future::try_join_all;
 use serde_json::json;
 
-use crate::fixture::{RUNTIME, SOON, each, has, is_error, on_own_cluster, push_small};
+use crate::fixture::{RUNTIME, SOON, each, has, is_error, on_own_cluster, push_index_of, push_small};
 use proxy::{Behaviour, Proxy};
 
 /// The settings with an upstream at this URL.
@@ -472,6 +472,12 @@ fn images_are_held_back_until_their_upstream_has_had_them_for_long_enough() -> R
             descriptor(OCI_MANIFEST, &images[2].manifest), descriptor(OCI_MANIFEST, &dated.manifest)]});
         origin.put_manifest("app", "v5", OCI_INDEX, index.to_string().into()).await?.expect(&[201])?;
         client.manifest("hub/app", "v5").await?.expect(&[200])?;
+        // An image that lies too deep to be found has no date either.
+        let mut index = push_index_of(origin, "app", "shallow", &[(&dated.digest, "")]).await?;
+        for _ in 0..21 {
+            index = push_index_of(origin, "app", "deep", &[(&index, "")]).await?;
+        }
+        is_error(&client.manifest("hub/app", "deep").await?, &[403], &["DENIED"])?;
         Ok(())
     })
 }
