@@ -2,7 +2,7 @@
 //! log raises it once every member supports the next one. So all nodes apply an entry in the same way, whichever
 //! release each of them runs (docs/adr/0010).
 //!
-//! Each constant is the level from which on a behaviour applies.
+//! Each constant is the first level at which a behaviour applies.
 
 use std::sync::{Arc, OnceLock};
 
@@ -60,6 +60,9 @@ pub const LISTINGS: u32 = 7;
 
 /// A block with digests can also stop its tag, whatever that points at.
 pub const UNRESOLVED_BLOCKS: u32 = 7;
+
+/// The webhooks of all nodes pin or deny a tag that has named a blocked image.
+pub const FORMER_TAGS: u32 = 7;
 
 /// A signer can have an Ed25519 key.
 pub const ED25519_SIGNERS: u32 = 7;

@@ -14,7 +14,7 @@ use crate::documents::policy::{Mode, Policy};
 use crate::documents::settings::Settings;
 use crate::documents::signer::Signer;
 use crate::documents::{Document, InvalidDocument};
-use crate::signatures::Verified;
+use crate::signatures::VerifiedStatements;
 
 /// The settings, policies, blocks and signers, which are compiled again when they change. Cheap to clone.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub(crate) struct Documents {
     /// Whether this node was started with initial policies. If so, no decision is possible until there is a policy.
     are_expected: bool,
     own_names: Arc<[String]>,
-    verified: Arc<Verified>,
+    verified: Arc<VerifiedStatements>,
 }
 
 /// These documents at one revision.
@@ -37,7 +37,7 @@ pub(crate) struct Compiled {
     pub(crate) blocks: Arc<Blocks>,
     pub(super) former_tags: Arc<FormerTags>,
     pub(crate) signers: Arc<Vec<Arc<Signer>>>,
-    pub(super) verified: Arc<Verified>,
+    pub(super) verified: Arc<VerifiedStatements>,
 }
 
 /// Why no decision is possible.

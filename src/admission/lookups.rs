@@ -133,25 +133,23 @@ impl Lookups {
         let fetched = stream::iter(images).map(|(repository, reference)| {
             let fetcher = fetcher.clone();
             async move {
-                let found = async {
-                    // A timeout polls once, which would begin all that are left.
-                    if Instant::now() >= until {
-                        std::future::pending::<()>().await;
-                    }
-                    fetcher.look_up(&repository, &reference).await
+                // A timeout polls once, which would begin all that are left.
+                let result = match Instant::now() < until {
+                    true => timeout_at(until, fetcher.look_up(&repository, &reference)).await.ok(),
+                    false => None,
                 };
-                (timeout_at(until, found).await, repository, reference)
+                (result, repository, reference)
             }
         });
         let fetched: Vec<_> = fetched.buffer_unordered(LOOKED_UP_AT_ONCE).collect().await;
         for (result, repository, reference) in fetched {
             match result {
-                Ok(Ok(blocked)) => {
+                Some(Ok(blocked)) => {
                     self.blocked.extend(reference.parse().ok().map(|tag| (repository, tag)).zip(blocked))
                 }
-                Ok(Err(error)) if error.is_missing() => {}
-                Ok(Err(error)) => drop(self.failures.insert(repository, error.to_string())),
-                Err(_) => drop(self.failures.insert(repository, LATE.to_owned())),
+                Some(Err(error)) if error.is_missing() => {}
+                Some(Err(error)) => drop(self.failures.insert(repository, error.to_string())),
+                None => drop(self.failures.insert(repository, LATE.to_owned())),
             }
         }
     }

@@ -10,8 +10,7 @@ use reqwest::Method;
 
 use super::api::{self, Query};
 use super::documents::texts;
-use super::output::complain;
-use super::output::table;
+use super::output::{complain, table};
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 use crate::documents::signer::Signer;
 use crate::values::name;

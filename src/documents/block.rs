@@ -76,7 +76,7 @@ impl Block {
         self.digests.is_empty() || self.unresolved == Some(true)
     }
 
-    /// The level of the state from which on all nodes understand it.
+    /// The lowest level of the state at which all nodes understand it.
     pub(super) fn level(&self) -> u32 {
         if self.unresolved.is_some() { level::UNRESOLVED_BLOCKS } else { level::BLOCKS }
     }

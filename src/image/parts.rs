@@ -12,7 +12,7 @@ use super::graph::ImageGraph;
 
 /// The parts of some manifests.
 #[derive(Debug, Default)]
-pub(crate) struct Parts {
+pub(crate) struct ImageParts {
     /// The manifests and blobs that the repository holds. Whether one is lost is for the nodes to say.
     pub(crate) held: Vec<Digest>,
     /// What they name, but the repository does not hold.
@@ -31,8 +31,8 @@ impl ImageGraph<'_> {
     ///
     /// # Errors
     /// Damaged data.
-    pub(crate) fn parts(&self, manifests: impl IntoIterator<Item = Digest>) -> Result<Parts, StorageError> {
-        let mut parts = Parts::default();
+    pub(crate) fn parts(&self, manifests: impl IntoIterator<Item = Digest>) -> Result<ImageParts, StorageError> {
+        let mut parts = ImageParts::default();
         for digest in manifests {
             let Some(record) = self.record(&digest)? else {
                 parts.gaps.push(Gap::Manifest(digest));

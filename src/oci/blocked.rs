@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use actix_web::http::header::{ACCEPT, HeaderValue};
 use actix_web::http::{Method, StatusCode};
-use flotilla_storage::{Digest, StorageError};
+use flotilla_storage::Digest;
 
 use super::{DOCKER_CONTENT_DIGEST, Oci};
 use crate::documents::access::Permission;
@@ -38,7 +38,12 @@ pub(super) async fn check(
             break;
         }
     }
-    Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, refusal).header(DOCKER_CONTENT_DIGEST, checked(digest)))
+    Err(denied(refusal, &digest))
+}
+
+/// The response for a blocked manifest. The audit log takes the digest from it, because a request by tag names none.
+pub(super) fn denied(refusal: String, digest: &Digest) -> HttpError {
+    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, refusal).header(DOCKER_CONTENT_DIGEST, checked(digest))
 }
 
 /// Whether a request is the `HEAD` with which containerd, BuildKit and docker begin a push. They give up unless it gets 200 or
@@ -59,14 +64,14 @@ fn is_before_push(request: &HttpRequest, repository: &Repository) -> bool {
 ///
 /// # Errors
 /// Damaged data.
-pub(super) fn warning(oci: &Oci, digest: &Digest, entries: &[Digest]) -> Result<Option<HeaderValue>, StorageError> {
+pub(super) async fn warning(oci: &Oci, digest: &Digest, entries: &[Digest]) -> Result<Option<HeaderValue>, HttpError> {
     let mut text = oci.block_refusal(digest)?;
-    for entry in entries {
-        if text.is_none() {
-            text = oci
-                .block_refusal(entry)?
-                .map(|refusal| format!("its platform {entry} cannot be pulled: {refusal}; {SHARED}"));
-        }
+    if text.is_none()
+        && let Some(entry) = oci.first_blocked(entries).await?
+    {
+        text = oci
+            .block_refusal(&entry)?
+            .map(|refusal| format!("its platform {entry} cannot be pulled: {refusal}; {SHARED}"));
     }
     Ok(text.and_then(|text| HeaderValue::try_from(format!("299 - {text:?}")).ok()))
 }

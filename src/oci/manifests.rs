@@ -146,7 +146,7 @@ pub(crate) async fn put(
 
     let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
     let subject = put.subject;
-    let warning = blocked::warning(oci, &digest, &put.manifests)?;
+    let warning = blocked::warning(oci, &digest, &put.manifests).await?;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
     let Restore { is_fetched, is_partial } = Restore::of(request)?.unwrap_or_default();
     let stored = propose(oci, put, &bytes, |put| command(oci, put, is_fetched, is_partial)).await?;

@@ -1,13 +1,11 @@
 //! The few rows of the state that handlers read without a client's view, because they belong to no repository.
 
-use actix_web::http::StatusCode;
 use bytes::Bytes;
 use flotilla_raft::WholeState as _;
 use flotilla_storage::{Digest, StorageError};
 
-use super::Oci;
-use crate::http::error::{Code, HttpError};
-use crate::http::{DOCKER_CONTENT_DIGEST, checked};
+use super::{Oci, blocked};
+use crate::http::error::{HttpError, blocking_http};
 
 impl Oci {
     /// Checks that a manifest may be sent to a client.
@@ -15,9 +13,25 @@ impl Oci {
     /// # Errors
     /// 403 with the reason if it is blocked.
     pub(crate) fn check_not_blocked(&self, digest: &Digest) -> Result<(), HttpError> {
-        let Some(refusal) = self.block_refusal(digest)? else { return Ok(()) };
-        // The audit log takes the digest from there, which a request by tag does not name.
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, refusal).header(DOCKER_CONTENT_DIGEST, checked(digest)))
+        self.block_refusal(digest)?.map_or(Ok(()), |refusal| Err(blocked::denied(refusal, digest)))
+    }
+
+    /// The first of these manifests that is blocked. An index can list thousands.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(super) async fn first_blocked(&self, digests: &[Digest]) -> Result<Option<Digest>, HttpError> {
+        if digests.is_empty() {
+            return Ok(None);
+        }
+        let (registry, digests) = (self.consensus.registry().clone(), digests.to_vec());
+        blocking_http(move || {
+            digests
+                .into_iter()
+                .find_map(|digest| Some(registry.blocked_by(&digest).transpose()?.map(|_| digest)))
+                .transpose()
+        })
+        .await
     }
 
     /// Whether a block stops a manifest.

@@ -83,9 +83,9 @@ pub(crate) enum Proof {
 }
 
 /// The results of verifications, by a hash of the layer and the keys. They stay valid whatever documents change.
-pub(crate) struct Verified(Cache<Digest, Result<Arc<Statement>, String>>);
+pub(crate) struct VerifiedStatements(Cache<Digest, Result<Arc<Statement>, String>>);
 
-impl Default for Verified {
+impl Default for VerifiedStatements {
     fn default() -> Self {
         Self(Cache::new(VERIFIED_MAX))
     }

@@ -9,7 +9,7 @@ use flotilla_raft::{Referrer, Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 
 use super::formats::{COUNT_MAX, Layer, SIZE_MAX, VERIFY_MEMORY, hint, is_signed_type, signatures_in};
-use super::{Statement, Verified};
+use super::{Statement, VerifiedStatements};
 use crate::documents::demand::APPROVAL;
 use crate::documents::signer::Signer;
 use crate::http::memory::Share;
@@ -47,14 +47,14 @@ pub(crate) enum Unusable {
 
 /// What a referrer says about itself. Nobody has signed that, so it only decides what is read first.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Claim {
+struct ReferrerLabel {
     /// `None` if its type does not say.
     is_signature: Option<bool>,
     /// The type of its statement.
     kind: Option<String>,
 }
 
-impl Claim {
+impl ReferrerLabel {
     fn of(referrer: &Referrer) -> Self {
         let kind = hint(referrer.annotations.iter().map(|(name, hint)| (name, hint))).cloned();
         Self { is_signature: is_signed_type(referrer.artifact_type.as_deref()), kind }
@@ -72,13 +72,13 @@ impl Claim {
 }
 
 /// The referrers of a manifest, the newest first.
-fn referrers(images: ImageGraph<'_>, subject: &Digest) -> Result<Vec<(Digest, Claim)>, StorageError> {
+fn referrers(images: ImageGraph<'_>, subject: &Digest) -> Result<Vec<(Digest, ReferrerLabel)>, StorageError> {
     let mut found = Vec::new();
-    for (digest, claim) in images.referrers(subject, |digest, referrer| (digest, Claim::of(&referrer)))? {
-        found.extend(images.record(&digest)?.map(|record| (record.revision, digest, claim)));
+    for (digest, label) in images.referrers(subject, |digest, referrer| (digest, ReferrerLabel::of(&referrer)))? {
+        found.extend(images.record(&digest)?.map(|record| (record.revision, digest, label)));
     }
     found.sort_by_key(|(revision, digest, _)| (Reverse(*revision), *digest));
-    Ok(found.into_iter().map(|(_, digest, claim)| (digest, claim)).collect())
+    Ok(found.into_iter().map(|(_, digest, label)| (digest, label)).collect())
 }
 
 /// The referrers that a search for any kind may need. Blocks.
@@ -88,9 +88,9 @@ fn referrers(images: ImageGraph<'_>, subject: &Digest) -> Result<Vec<(Digest, Cl
 pub(crate) fn newest_of_each_kind(images: ImageGraph<'_>, subject: &Digest) -> Result<BTreeSet<Digest>, StorageError> {
     let (mut found, mut counts) = (referrers(images, subject)?, HashMap::new());
     // Images are checked for an approval more often than for anything else.
-    found.sort_by_key(|(_, claim)| claim.turn(APPROVAL));
-    let newest = found.into_iter().filter_map(|(digest, claim)| {
-        let count = counts.entry(claim).and_modify(|count| *count += 1).or_insert(1);
+    found.sort_by_key(|(_, label)| label.turn(APPROVAL));
+    let newest = found.into_iter().filter_map(|(digest, label)| {
+        let count = counts.entry(label).and_modify(|count| *count += 1).or_insert(1);
         (*count <= COUNT_MAX).then_some(digest)
     });
     Ok(newest.take(KINDS_MAX * COUNT_MAX).collect())
@@ -102,7 +102,7 @@ pub(crate) struct SignatureSearch<'a> {
     pub(crate) revision: u64,
     /// The signers whose keys are tried.
     pub(crate) signers: &'a [Arc<Signer>],
-    pub(crate) verified: &'a Verified,
+    pub(crate) verified: &'a VerifiedStatements,
     pub(crate) files: &'a dyn Files,
     pub(crate) repository: &'a RepositoryName,
 }
@@ -121,8 +121,8 @@ impl SignatureSearch<'_> {
     ) -> Result<bool, StorageError> {
         let (mut turns, mut seen, mut left) = (<[Vec<Digest>; 4]>::default(), HashSet::new(), COUNT_MAX);
         let listed = referrers(self.images(), subject)?;
-        for (digest, claim) in &listed {
-            let turn = &mut turns[claim.turn(kind)];
+        for (digest, label) in &listed {
+            let turn = &mut turns[label.turn(kind)];
             turn.extend((turn.len() < COUNT_MAX).then_some(*digest));
         }
         let [mut first, vague, unlikely, others] = turns;
@@ -167,7 +167,7 @@ impl SignatureSearch<'_> {
         &self,
         subject: &Digest,
         tag: Companion,
-        listed: &[(Digest, Claim)],
+        listed: &[(Digest, ReferrerLabel)],
     ) -> Result<Vec<Digest>, StorageError> {
         let images = self.images();
         let Some(found) = images.companion(subject, tag)? else { return Ok(Vec::new()) };

@@ -171,6 +171,29 @@ fn catalogs_may_be_empty_or_endless() -> Result<()> {
 }
 
 #[test]
+fn the_credentials_of_a_registry_do_not_go_to_another_host_in_its_url() -> Result<()> {
+    on_registries(async |origin, proxy, target| {
+        push_small(origin, "app", "v1").await?;
+        let (logins, realm) = (Arc::new(AtomicUsize::new(0)), proxy.url.clone());
+        let counted = logins.clone();
+        proxy.now(move |request| {
+            counted.fetch_add(usize::from(login(request) == Some(BASIC)), Ordering::Relaxed);
+            match request.path() {
+                "/token" => page(json!({"token": "any"}), None),
+                _ => challenge(&realm).filter(|_| login(request).is_none()),
+            }
+        });
+        let (client, file) = (target.client(), credentials(target, "hub.example")?);
+        client
+            .apply(&settings(&proxy.url, "").replace("fresh_for", &format!("credentials: '{file}', fresh_for")))
+            .await?;
+        client.manifest("hub/app", "v1").await?.expect(&[200])?;
+        ensure!(logins.load(Ordering::Relaxed) == 0, "the password was sent");
+        Ok(())
+    })
+}
+
+#[test]
 fn credentials_reach_a_named_login_server_and_never_follow_a_redirect() -> Result<()> {
     on_registries(async |origin, proxy, target| {
         let (client, other) = (target.client(), Proxy::start(&origin.node(0).url)?);

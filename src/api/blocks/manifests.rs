@@ -9,7 +9,7 @@ use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::places::Holders;
+use super::places::PlaceSearch;
 use crate::documents::block::DIGESTS_MAX;
 use crate::http::error::{HttpError, blocking_http};
 use crate::image::{Descent, Manifest, Platform};
@@ -26,7 +26,7 @@ const READ_MAX: usize = 10 * DIGESTS_MAX;
 /// Reads the manifests for one plan.
 pub(super) struct ManifestSearch<'a> {
     node: &'a Node,
-    pub(super) holders: Arc<Mutex<Holders>>,
+    pub(super) holders: Arc<Mutex<PlaceSearch>>,
     /// The repository whose upstream may be asked, and until when.
     upstream: Option<(RepositoryName, Instant)>,
     fetched: HashMap<Digest, Manifest>,
@@ -35,7 +35,7 @@ pub(super) struct ManifestSearch<'a> {
 }
 
 impl<'a> ManifestSearch<'a> {
-    pub(super) fn new(node: &'a Node, holders: Holders, cached: Option<RepositoryName>) -> Self {
+    pub(super) fn new(node: &'a Node, holders: PlaceSearch, cached: Option<RepositoryName>) -> Self {
         let upstream = cached.map(|repository| (repository, Instant::now() + UPSTREAM_LIMIT));
         Self { node, holders: Arc::new(Mutex::new(holders)), upstream, fetched: HashMap::new(), failure: None }
     }
@@ -77,7 +77,7 @@ impl<'a> ManifestSearch<'a> {
         Ok(found)
     }
 
-    /// An index; empty if the manifest is none, or is nowhere.
+    /// An index; empty if the manifest is not an index, or cannot be found.
     async fn read(&mut self, digest: Digest, may_be_index: bool) -> Result<Manifest, HttpError> {
         if !self.fetched.contains_key(&digest) {
             let holders = self.holders.clone();

@@ -30,9 +30,9 @@ use crate::values::duration;
 use crate::values::text::bare;
 use manifests::ManifestSearch;
 pub(crate) use places::BlockedPlace;
-use places::Holders;
+use places::PlaceSearch;
 pub(crate) use plan::BlockPlan;
-use pods::Cluster;
+use pods::KubernetesState;
 pub(crate) use versions::PlannedVersion;
 use versions::{VersionChoice, Versions};
 
@@ -69,14 +69,14 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
     node.consensus.read_barrier().await?;
     let rules = node.admission.image_rules().await?;
     let registry = View::of(&request)?.everything()?;
-    let cluster = if asked.is_quick { Cluster::Unknown } else { Cluster::of(&node).await };
+    let cluster = if asked.is_quick { KubernetesState::Unknown } else { KubernetesState::of(&node).await };
     let own = match &asked.target {
         BlockTarget::Image(image) => own_repository(&registry, &asked.text, image, header(&request, "host"))?,
         BlockTarget::Digest(_) => None,
     };
     let planner = Planner::new(&node, registry, &rules, &asked, own)?;
     let mut plan = planner.plan(&cluster).await?;
-    plan.add_pods(&node, &cluster, &asked.target, &rules).await?;
+    plan.add_pods(&node, &cluster, &asked.target, &rules).await;
     let is_digest = matches!(asked.target, BlockTarget::Digest(_));
     plan.add_gaps(&cluster, planner.is_cached || (is_digest && node.fetcher.has_upstreams()));
     Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &plan))
@@ -142,9 +142,9 @@ impl<'a> Planner<'a> {
         self.is_own && !has_registry(&self.asked.text)
     }
 
-    async fn plan(&self, cluster: &Cluster) -> Result<BlockPlan, HttpError> {
+    async fn plan(&self, cluster: &KubernetesState) -> Result<BlockPlan, HttpError> {
         let BlockRequest { text, target, choice, platforms, is_quick } = self.asked;
-        let holders = Holders::new(self.registry.clone(), self.repository.clone());
+        let holders = PlaceSearch::new(self.registry.clone(), self.repository.clone());
         let upstream = self.repository.clone().filter(|_| self.is_cached && !is_quick);
         let mut search = ManifestSearch::new(self.node, holders, upstream);
         let narrowed = *choice != VersionChoice::All || !platforms.is_empty();
@@ -292,7 +292,7 @@ impl<'a> Planner<'a> {
         }
         if !self.asked.platforms.is_empty() {
             plan.gaps.push(
-                "`docker run` and other pulls by tag on machines that have the image, because its index is not blocked"
+                "`docker run` and other pulls by tag on machines that have the image, unless its index is blocked too"
                     .to_owned(),
             );
         }

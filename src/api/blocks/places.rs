@@ -27,13 +27,13 @@ pub(crate) struct BlockedPlace {
 }
 
 /// Finds the repositories of manifests. Its methods block.
-pub(super) struct Holders {
+pub(super) struct PlaceSearch {
     registry: Registry,
     /// Those that had one before. The parts and versions of an image are usually in the same few.
     likely: Vec<RepositoryName>,
 }
 
-impl Holders {
+impl PlaceSearch {
     pub(super) fn new(registry: Registry, likely: Option<RepositoryName>) -> Self {
         Self { registry, likely: Vec::from_iter(likely) }
     }

@@ -11,7 +11,6 @@ use crate::documents::block::BlockTarget;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::documents::parse_stored;
-use crate::http::error::HttpError;
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 use crate::node::Node;
 use crate::running::used_by;
@@ -20,14 +19,14 @@ use crate::running::used_by;
 const PODS_MAX: usize = 100;
 
 /// What is known about the Kubernetes cluster.
-pub(super) enum Cluster {
+pub(super) enum KubernetesState {
     /// This node knows none, or was told not to ask.
     Unknown,
     Failed(String),
     Listed(Survey),
 }
 
-impl Cluster {
+impl KubernetesState {
     pub(super) async fn of(node: &Node) -> Self {
         if !node.running.is_connected() {
             return Self::Unknown;
@@ -55,10 +54,10 @@ impl BlockPlan {
     pub(super) async fn add_pods(
         &mut self,
         node: &Node,
-        cluster: &Cluster,
+        cluster: &KubernetesState,
         target: &BlockTarget,
         rules: &ImageRules,
-    ) -> Result<(), HttpError> {
+    ) {
         let users: Vec<_> =
             cluster.images().filter(|(text, usage)| self.concerns(text, usage, target, rules)).collect();
         self.used_by = users.iter().flat_map(|(_, usage)| used_by(usage, None)).collect();
@@ -66,35 +65,40 @@ impl BlockPlan {
         let is_stopped = |digest: Option<Digest>| digest.is_none_or(|digest| self.stops(&digest));
         self.pods = users.iter().flat_map(|(_, usage)| usage.pod_names(is_stopped)).take(PODS_MAX).collect();
         self.pods_not_stopped = unchecked(node, cluster, &users).or(self.pods_not_stopped.take());
-        let Cluster::Listed(survey) = cluster else { return Ok(()) };
+        let KubernetesState::Listed(survey) = cluster else { return };
         if node.config.admission.listen.is_none() {
-            return Ok(());
+            return;
         }
         let by_tag = users.into_iter().filter(|(text, _)| !text.contains('@'));
         let owners: BTreeSet<&str> =
             by_tag.clone().flat_map(|(_, usage)| &usage.operators).map(String::as_str).collect();
         if !owners.is_empty() {
             self.warnings.push(format!(
-                "once the tag names a fix, new pods of {} get its digest added. An operator that compares images may then \
-                 replace its pods again and again: give it another tag",
+                "once the tag names a fix, new pods of {} get its digest. An operator that compares images may then keep \
+                 replacing its pods: give the fix another tag",
                 Vec::from_iter(owners).join(", ")
             ));
         }
         let placed =
             by_tag.flat_map(|(text, usage)| usage.pods.keys().map(|namespace| (namespace.clone(), text.clone())));
-        self.check_new_pods(node, placed.filter(|(namespace, _)| survey.webhook.includes(namespace)).collect()).await
+        self.check_new_pods(node, placed.filter(|(namespace, _)| survey.webhook.includes(namespace)).collect()).await;
     }
 
     /// Asks admission about pods like those that use the image. One that keeps its tag could start the copy on its machine.
-    async fn check_new_pods(&mut self, node: &Node, placed: Vec<Placed>) -> Result<(), HttpError> {
-        let text = self.text("planned", &self.digests);
-        let Some(applied) = parse_stored(&text).ok().filter(|_| !placed.is_empty()) else { return Ok(()) };
-        let assumption = Assumption::Changed { applied, deleted: Vec::new() };
-        let verdicts = match node.admission.verdicts(placed.as_slice().into(), assumption).await {
+    async fn check_new_pods(&mut self, node: &Node, placed: Vec<Placed>) {
+        if placed.is_empty() {
+            return;
+        }
+        let verdicts = async {
+            let applied = parse_stored(&self.text("planned", &self.digests)).map_err(|invalid| invalid.to_string())?;
+            let assumption = Assumption::Changed { applied, deleted: Vec::new() };
+            node.admission.verdicts(placed.as_slice().into(), assumption).await.map_err(|error| error.message())
+        };
+        let verdicts = match verdicts.await {
             Ok(verdicts) => verdicts,
-            Err(error) => {
-                self.pods_not_stopped.get_or_insert(format!("admission cannot decide: {}", error.message()));
-                return Ok(());
+            Err(reason) => {
+                self.pods_not_stopped.get_or_insert(format!("admission cannot decide: {reason}"));
+                return;
             }
         };
         let admitted =
@@ -106,10 +110,9 @@ impl BlockPlan {
                 Vec::from_iter(names).join(" and ")
             ));
         }
-        Ok(())
     }
 
-    /// Lists the pods that name the tag with a digest that is no known version of it. Anybody can write any digest after a tag,
+    /// Lists the pods that name the tag with a digest that is not a known version of it. Anybody can write any digest after a tag,
     /// and must not get an image blocked that way.
     pub(super) fn add_written_digests(&mut self, users: &[&Usage]) {
         let is_known =
@@ -144,7 +147,7 @@ impl BlockPlan {
     }
 
     /// Adds the usual limits of a block before those of this plan.
-    pub(super) fn add_gaps(&mut self, cluster: &Cluster, is_cached: bool) {
+    pub(super) fn add_gaps(&mut self, cluster: &KubernetesState, is_cached: bool) {
         let mut gaps = Vec::new();
         if self.digests.is_empty() {
             gaps.push(
@@ -153,13 +156,13 @@ impl BlockPlan {
             );
         }
         gaps.push(match cluster {
-            Cluster::Failed(error) => format!("pods that run it, which are not listed: {error}"),
+            KubernetesState::Failed(error) => format!("pods that run it, which are not listed: {error}"),
             _ => "pods that are already running: delete them".to_owned(),
         });
         match cluster {
             // The plan says so already.
-            Cluster::Listed(Survey { webhook: WebhookReach::None, .. }) => {}
-            Cluster::Listed(Survey { webhook: WebhookReach::All { except, fails_open }, .. }) => {
+            KubernetesState::Listed(Survey { webhook: WebhookReach::None, .. }) => {}
+            KubernetesState::Listed(Survey { webhook: WebhookReach::All { except, fails_open }, .. }) => {
                 let except = Vec::from_iter(except.iter().map(String::as_str)).join(", ");
                 gaps.extend(
                     (!except.is_empty()).then(|| format!("new pods in namespaces without the webhooks: {except}")),
@@ -172,7 +175,7 @@ impl BlockPlan {
             }
             _ => gaps.push("new pods in clusters and namespaces without the webhooks".to_owned()),
         }
-        if is_cached && !matches!(cluster, Cluster::Listed(survey) if survey.has_no_fallback) {
+        if is_cached && !matches!(cluster, KubernetesState::Listed(survey) if survey.has_no_fallback) {
             gaps.push("machines that ask the upstream after a refusal here, unless `flotilla node-setup` runs with --no-fallback".to_owned());
         }
         self.gaps.splice(..0, gaps);
@@ -180,18 +183,18 @@ impl BlockPlan {
 }
 
 /// Why new pods with the image may not be checked, if there is a reason to think so.
-fn unchecked(node: &Node, cluster: &Cluster, users: &[(&String, &Usage)]) -> Option<String> {
+fn unchecked(node: &Node, cluster: &KubernetesState, users: &[(&String, &Usage)]) -> Option<String> {
     match cluster {
         _ if node.config.admission.listen.is_none() => Some("this node does not serve the webhooks".to_owned()),
-        _ if node.consensus.level() < level::LISTINGS => Some(
+        _ if node.consensus.level() < level::FORMER_TAGS => Some(
             "the upgrade is not complete, and earlier releases admit tags that have moved or were deleted".to_owned(),
         ),
-        Cluster::Unknown => None,
-        Cluster::Failed(_) => Some("it is not known which images pods run".to_owned()),
-        Cluster::Listed(Survey { webhook: WebhookReach::None, .. }) => {
+        KubernetesState::Unknown => None,
+        KubernetesState::Failed(_) => Some("it is not known which images pods run".to_owned()),
+        KubernetesState::Listed(Survey { webhook: WebhookReach::None, .. }) => {
             Some("the webhooks are not installed".to_owned())
         }
-        Cluster::Listed(survey) => {
+        KubernetesState::Listed(survey) => {
             let mut namespaces = users.iter().flat_map(|(_, usage)| usage.pods.keys());
             let namespace = namespaces.find(|namespace| !survey.webhook.includes(namespace))?;
             Some(format!("it is used in {namespace}, which the webhooks leave out"))
