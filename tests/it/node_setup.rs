@@ -81,6 +81,21 @@ fn without_the_fallback_containerd_only_gets_what_the_mirror_serves() -> Result<
     })
 }
 
+#[test]
+fn a_file_of_somebody_else_does_not_keep_other_registries_from_being_set_up() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    fs::create_dir_all(root.path().join("certs/a.example"))?;
+    fs::write(root.path().join("certs/a.example/hosts.toml"), "theirs")?;
+    let arguments = format!(
+        "node-setup --root {} --hosts-dir /certs --registry a.example --registry b.example --mirror http://127.0.0.1:5000",
+        root.path().display()
+    );
+    let (done, said) = RUNTIME.block_on(flotilla(&Vec::from_iter(arguments.split(' '))))?;
+    ensure!(!done && said.contains(" /certs/a.example: hosts.toml was not written by this command"), "{said}");
+    ensure!(root.path().join("certs/b.example/hosts.toml").exists());
+    Ok(())
+}
+
 /// `chaos-tests pod-logins` does this with a real kubelet.
 #[test]
 fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {

@@ -55,7 +55,7 @@ impl Setup<'_> {
         let mut changed = Vec::new();
         for (name, text) in files {
             let path = directory.join(name);
-            let found = read(&path)?;
+            let found = read(directory, name)?;
             if let Some(text) = text
                 && found.as_ref() != Some(&text)
             {
@@ -125,7 +125,7 @@ pub(super) fn remove(directory: &Path) -> anyhow::Result<bool> {
     let mut is_removed = false;
     for name in [HOSTS, CA] {
         let path = directory.join(name);
-        if read(&path).is_ok_and(|found| found.is_some()) {
+        if read(directory, name).is_ok_and(|found| found.is_some()) {
             durable_file::remove(&path)?;
             is_removed = true;
         }
@@ -147,17 +147,17 @@ pub(super) fn registries(directory: &Path, owner: &str) -> Vec<String> {
 }
 
 /// The text of a file that this command wrote; `None` if there is none.
-fn read(path: &Path) -> anyhow::Result<Option<String>> {
-    let text = match fs::read_to_string(path) {
+fn read(directory: &Path, name: &str) -> anyhow::Result<Option<String>> {
+    let text = match fs::read_to_string(directory.join(name)) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
+        Err(error) => return Err(error).with_context(|| format!("cannot read {name}")),
     };
     if text.starts_with(MARK_OF_K3S) {
-        bail!("{} comes from registries.yaml: delete the registry there, and restart the service", path.display());
+        bail!("{name} comes from registries.yaml: delete the registry there, and restart the service");
     }
     if !text.starts_with(MARK) {
-        bail!("{} was not written by this command: delete it first", path.display());
+        bail!("{name} was not written by this command: delete it first");
     }
     Ok(Some(text))
 }

@@ -22,7 +22,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use reqwest::Url;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
@@ -148,7 +148,7 @@ impl NodeSetup {
         provider.and(containerd)
     }
 
-    /// Writes the files. Returns what an operator should know.
+    /// Writes the files and, with `--watch`, deletes those of registries that are no longer named. Returns what an operator should know.
     ///
     /// # Errors
     /// They cannot be written, or have no effect.
@@ -168,7 +168,7 @@ impl NodeSetup {
         mirrors.rotate_left(first);
 
         let containerd = Containerd::find(&self.root, self.hosts_dir.as_deref())?;
-        let mut said = String::new();
+        let (mut said, mut failures) = (String::new(), Vec::new());
         for registry in &self.registries {
             let setup = Setup {
                 owner: self.owner(),
@@ -178,10 +178,17 @@ impl NodeSetup {
                 falls_back: !self.no_fallback,
             };
             for directory in &containerd.directories {
-                setup.write(&locate(&self.root, directory).join(registry))?;
+                // Pulls from the other registries would bypass the cache and its blocks if one failure ended this.
+                if let Err(error) = setup.write(&locate(&self.root, directory).join(registry)) {
+                    failures.push(format!("{}: {error:#}", directory.join(registry).display()));
+                }
             }
             writeln!(said, "{registry}: containerd pulls from {}", mirrors.join(", "))?;
         }
+        if self.watch {
+            self.remove(|registry| !self.registries.contains(registry))?;
+        }
+        ensure!(failures.is_empty(), "{}", failures.join("; "));
         said.extend(effect.judge(&self.root, &containerd, installer.evidence.container_runtime())?);
         Ok(said.trim_end().to_owned())
     }

@@ -42,11 +42,8 @@ impl NodeSetup {
                 installer.install(&self.credentials_for)
             };
             let objects = watch.as_mut().map(MirrorWatch::objects).unwrap_or_default();
-            let containerd = self.set_up(runtime, &objects, &mut effect, installer).and_then(|done| {
-                self.remove(|registry| !self.registries.contains(registry))?;
-                Ok(done)
-            });
-            let containerd = containerd.map_err(|error| format!("{error:#}"));
+            let containerd =
+                self.set_up(runtime, &objects, &mut effect, installer).map_err(|error| format!("{error:#}"));
             self.record(containerd.as_ref().err().map(String::as_str))?;
             let lines = [
                 containerd.unwrap_or_else(|problem| format!("{}{problem}", status::NOT_READY)),
