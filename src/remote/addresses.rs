@@ -7,6 +7,7 @@ use anyhow::ensure;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
+use super::proxies;
 use crate::documents::upstreams::Upstream;
 
 /// The hosts that may have private addresses.
@@ -22,7 +23,7 @@ impl Addresses {
         let urls = upstreams.iter().filter_map(|upstream| Url::parse(&upstream.url()).ok());
         let named = urls.filter_map(|url| Some((url.host_str()?.to_owned(), url.port_or_known_default()?)));
         let logins = upstreams.iter().filter_map(|upstream| Some(upstream.login_url()?.host_str()?.to_owned()));
-        Self { upstreams: named.collect(), helpers: proxies().chain(logins).collect() }
+        Self { upstreams: named.collect(), helpers: proxies::hosts().chain(logins).collect() }
     }
 
     /// Whether any upstream may name this as its login server.
@@ -78,16 +79,6 @@ impl Resolve for Addresses {
 fn is_same_host(one: &Url, other: &Url) -> bool {
     let is_upgrade = (one.scheme(), one.port(), other.scheme(), other.port()) == ("http", None, "https", None);
     one.host() == other.host() && (is_upgrade || one.port_or_known_default() == other.port_or_known_default())
-}
-
-/// The hosts of the proxies that the environment names. `reqwest` connects to upstreams through them.
-fn proxies() -> impl Iterator<Item = String> {
-    let names = ["http_proxy", "https_proxy", "all_proxy"].into_iter();
-    let values = names.flat_map(|name| [std::env::var(name), std::env::var(name.to_uppercase())]).flatten();
-    values.filter_map(|value| {
-        let url = if value.contains("://") { value } else { format!("http://{value}") };
-        Url::parse(&url).ok()?.host_str().map(str::to_owned)
-    })
 }
 
 fn is_private(address: IpAddr) -> bool {

@@ -12,6 +12,7 @@ mod lists;
 mod login;
 mod metrics;
 mod outages;
+mod proxies;
 mod repository;
 mod response;
 

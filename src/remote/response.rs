@@ -9,6 +9,7 @@ use reqwest::header::{AsHeaderName, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 
 use super::RemoteError;
+use super::proxies;
 use crate::documents::upstreams::Upstream;
 
 /// How long a registry may take to begin its response, and to continue it.
@@ -86,10 +87,13 @@ pub(super) fn unreachable(upstream: &Upstream, error: reqwest::Error) -> RemoteE
         let message = format!("{} does not use HTTPS; try http://", upstream.registry());
         return RemoteError { is_of_registry: true, ..RemoteError::invalid(message) };
     }
-    RemoteError {
-        is_of_node,
-        ..RemoteError::unavailable(format!("{} cannot be reached: {reason}", upstream.registry()))
-    }
+    let message = match reason.split_once("tunnel error: ") {
+        Some((_, reason)) => {
+            format!("{} cannot be reached through the proxy: {reason}{}", upstream.registry(), proxies::advice())
+        }
+        None => format!("{} cannot be reached: {reason}", upstream.registry()),
+    };
+    RemoteError { is_of_node, ..RemoteError::unavailable(message) }
 }
 
 /// The message in an error response, after a colon; empty if there is none.

@@ -1,9 +1,9 @@
-//! A node with a `kubeconfig` on a machine that has a proxy.
+//! A node on a machine that has a proxy, with a `kubeconfig` or an upstream.
 
 use std::fs::{self, Permissions};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,12 +15,18 @@ use serde_json::{Value, json};
 use crate::fixture::flotilla;
 use crate::stand_in::Proxy;
 
-/// Starts a node with these variables, and this cluster in its kubeconfig. Returns what `flotilla running` says, and its log.
-async fn running(folder: &Path, variables: &str, api_server: Value) -> Result<(String, String)> {
-    let (program, kubeconfig) = (folder.join("flotilla"), folder.join("kubeconfig"));
+/// Writes a program that is `flotilla` with these variables.
+fn with_variables(folder: &Path, variables: &str) -> Result<PathBuf> {
+    let program = folder.join("flotilla");
     let script = format!("#!/bin/sh\nexec env {variables} {} \"$@\"\n", binary()?.canonicalize()?.display());
     fs::write(&program, script)?;
     fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+    Ok(program)
+}
+
+/// Starts a node with these variables, and this cluster in its kubeconfig. Returns what `flotilla running` says, and its log.
+async fn running(folder: &Path, variables: &str, api_server: Value) -> Result<(String, String)> {
+    let (program, kubeconfig) = (with_variables(folder, variables)?, folder.join("kubeconfig"));
     let config = json!({
         "current-context": "a",
         "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
@@ -64,5 +70,22 @@ async fn a_proxy_in_the_file_is_refused_without_its_password_and_commands_point_
     let (said, log) = running(tempfile::tempdir()?.path(), "", api_server).await?;
     ensure!(said.contains("cannot use its `kubeconfig`"), "{said}");
     ensure!(log.contains("proxy-url is not supported") && !log.contains("hunter2"), "{log}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pull_says_that_it_is_the_proxy_that_fails_without_its_password() -> Result<()> {
+    // Without encoding, the user and the digits of the password are taken for the address of the proxy.
+    for (proxy, is_raw) in [("http://a:hunter2@127.0.0.1:1", false), ("http://localhost:1/hunter2@127.0.0.1:1", true)] {
+        let folder = tempfile::tempdir()?;
+        let program = with_variables(folder.path(), &format!("-u NO_PROXY -u no_proxy HTTPS_PROXY={proxy}"))?;
+        let cluster = Cluster::start(Options { nodes: 1, binary: Some(program), ..Options::default() }).await?;
+        cluster.client().apply(&crate::upstreams::settings("https://hub.example", "")).await?;
+        let said = cluster.client().manifest("hub/app", "v1").await?.expect(&[503])?.text();
+        ensure!(
+            said.contains("through the proxy") && said.contains("%2F") == is_raw && !said.contains("hunter2"),
+            "{said}"
+        );
+    }
     Ok(())
 }
