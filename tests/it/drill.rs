@@ -109,6 +109,9 @@ rules:
             let [_, said] = drill(url, &[login, &["--", "true"]].concat(), 2).await?;
             ensure!(said.contains(reason) && !said.contains("waiting"), "{login:?}: {said}");
         }
+        root.apply("kind: settings\nimmutable_tags: [{name: all, repositories: '**', tags: '*'}]").await?;
+        let [_, said] = drill(url, &["--user", &tester, "--", "true"], 2).await?;
+        ensure!(said.contains("leave drill/** out of the rule"), "{said}");
         Ok(())
     })
 }

@@ -83,6 +83,8 @@ struct Calm {
     pushes: u64,
     pulls: u64,
     last_trouble: Option<String>,
+    /// Whether that was a refusal by a rule, such as one for immutable tags.
+    is_refused: bool,
 }
 
 impl Figures {
@@ -152,6 +154,11 @@ impl Figures {
         self.calm.last_trouble.as_deref()
     }
 
+    /// Whether the last failure would not go away by waiting.
+    pub(super) fn is_refused(&self) -> bool {
+        self.calm.is_refused
+    }
+
     /// The number of operations that succeeded, and the number of those that did not.
     pub(super) fn count(&self, of: impl Fn(OperationKind) -> bool) -> (u64, u64) {
         let of = OperationKind::ALL.iter().filter(|kind| of(**kind)).map(|kind| &self.tallies[*kind as usize]);
@@ -199,6 +206,7 @@ impl Figures {
                 self.calm = Calm {
                     since: now,
                     last_trouble: Some(format!("{}: {}", kind.name(), trouble.reason)),
+                    is_refused: trouble.status == Some(403),
                     ..Calm::default()
                 };
             }

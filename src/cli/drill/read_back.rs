@@ -77,7 +77,9 @@ pub(super) async fn delete_all(rehearsal: &Rehearsal) -> u64 {
 async fn delete(registry: &FailoverClient, first: usize, repository: &str) -> Result<(), Trouble> {
     loop {
         match registry.delete(first, repository).await {
-            Err(_) if registry.mode == Mode::ThroughUrl => tokio::time::sleep(PAUSE).await,
+            Err(trouble) if registry.mode == Mode::ThroughUrl && trouble.status != Some(403) => {
+                tokio::time::sleep(PAUSE).await
+            }
             other => return other,
         }
     }

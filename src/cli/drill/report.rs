@@ -183,7 +183,10 @@ impl fmt::Display for Report {
         writeln!(out, "{judged} reads of a moving tag: {stale} stale.{warned}")?;
         examples.iter().try_for_each(|example| writeln!(out, "  {example}"))?;
         if !self.troubles.is_empty() {
-            writeln!(out, "First operations that did not succeed (`unknown` ones may still have taken effect):")?;
+            writeln!(
+                out,
+                "First operations that did not succeed, and when they ended (`unknown` ones may still have taken effect):"
+            )?;
         }
         self.troubles.iter().try_for_each(|TroubleSeen { at_ms, kind, reason }| {
             writeln!(out, "  {:.2} s  {kind}: {reason}", at_ms / 1_000.0)

@@ -178,7 +178,9 @@ async fn until_calm(rehearsal: &Rehearsal) -> anyhow::Result<()> {
             if figures.calm_for(rehearsal.now()) >= CALM {
                 return Ok(());
             }
-            figures.last_trouble().unwrap_or("no push or pull has succeeded yet").to_owned()
+            let trouble = figures.last_trouble().unwrap_or("no push or pull has succeeded yet");
+            ensure!(!figures.is_refused(), "leave drill/** out of the rule that refuses the load: {trouble}");
+            trouble.to_owned()
         };
         ensure!(Instant::now() < deadline, "pushes or pulls fail even before the command was run: {trouble}");
         tokio::time::sleep(LOOK_EVERY).await;
