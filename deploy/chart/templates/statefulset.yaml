@@ -128,7 +128,12 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
             {{- /* Last, so that the URL of a proxy can refer to a variable with its password. */}}
-            {{- with include "flotilla.outgoing" (list . $own_host) }}
+            {{- with $outgoing := include "flotilla.outgoing" (list . $own_host) }}
+            {{- range $.Values.extraEnv }}
+            {{- if contains (printf "- name: %s\n" .name) $outgoing }}
+            {{- fail (printf "extraEnv: %s is already set by the value proxy or caBundle; set it there" .name) }}
+            {{- end }}
+            {{- end }}
             {{- trim . | nindent 12 }}
             {{- end }}
           ports:
