@@ -181,7 +181,7 @@ impl Machines {
                     "apiVersion": "v1", "kind": "PersistentVolume",
                     "metadata": {"name": format!("{}-{number}", machine.name)},
                     "spec": {
-                        "storageClassName": "local", "capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"],
+                        "storageClassName": "local", "capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"],
                         "local": {"path": path},
                         "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
                     },

@@ -59,7 +59,8 @@ async fn other_registry(on: &Installation) -> anyhow::Result<Option<Distribution
     for machine in &on.cluster.all {
         let directory = machine.file("/etc/containerd/certs.d/other.example.com")?;
         fs::create_dir_all(&directory)?;
-        fs::write(directory.join("hosts.toml"), format!("server = \"{}\"\n", registry.url))?;
+        // containerd 1.6 ignores a file without a host.
+        fs::write(directory.join("hosts.toml"), format!("server = \"{0}\"\n[host.\"{0}\"]\n", registry.url))?;
     }
     Ok(Some(registry))
 }
