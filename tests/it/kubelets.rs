@@ -1,5 +1,5 @@
 //! `flotilla node-setup` only gives a kubelet the credential provider if that kubelet starts with it.
-//! `chaos-tests pod-logins` shows that a real one does. And it only reports success where the kubelet uses its files.
+//! `chaos-tests kubernetes pod-logins` shows that a real one does. And it only reports success where the kubelet uses its files.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -96,7 +96,7 @@ fn a_file_of_somebody_else_does_not_keep_other_registries_from_being_set_up() ->
     Ok(())
 }
 
-/// `chaos-tests pod-logins` does this with a real kubelet.
+/// `chaos-tests kubernetes pod-logins` does this with a real kubelet.
 #[test]
 fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
     let root = tempfile::tempdir()?;

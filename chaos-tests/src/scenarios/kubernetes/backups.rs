@@ -28,7 +28,7 @@ pub(super) async fn backups(on: &Installation) -> anyhow::Result<()> {
     on.uninstall().await?;
     on.kubectl(&["delete", "pvc", "data-flotilla-0", "data-flotilla-1", "data-flotilla-2"]).await?;
     on.kubectl(&["delete", "configmap/flotilla-cluster", "secret/flotilla-secret"]).await?;
-    on.apply(CHART, VALUES).await?;
+    on.apply(&CHART, VALUES).await?;
     say("install an empty registry", on.rolled_out()).await?;
     say("restore", run_job(on, "restore", Some(&["import", "--everything", "/backup"]))).await?;
     // The user and the password come from the backup.

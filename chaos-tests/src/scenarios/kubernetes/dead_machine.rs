@@ -97,7 +97,7 @@ pub(super) async fn measure(on: &Installation) -> anyhow::Result<()> {
     };
 
     let began = Instant::now();
-    on.apply(CHART, &format!("admission.enabled=true,replicas={nodes}")).await?;
+    on.apply(&CHART, &format!("admission.enabled=true,replicas={nodes}")).await?;
     on.rolled_out().await?;
     on.machines_are_set_up().await?;
     report("from `helm install` until machines can pull".into(), began.elapsed(), INSTALL_GOAL);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -14,7 +15,10 @@ use crate::cluster::{Status, binary};
 use crate::machines::{Machine, Machines, images, is_ready};
 use crate::wait::patiently;
 
-pub(super) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/chart");
+/// The chart under test. `FLOTILLA_CHART` names that of a release.
+pub(super) static CHART: LazyLock<String> = LazyLock::new(|| {
+    std::env::var("FLOTILLA_CHART").unwrap_or(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/chart").to_owned())
+});
 
 /// The name of the image that the chart runs by default.
 pub(super) const IMAGE: &str = concat!("localhost/flotilla:", env!("CARGO_PKG_VERSION"));
@@ -122,7 +126,7 @@ impl Installation {
     /// Installs today's chart, waits until machines can pull, and creates an administrator.
     pub(super) async fn install(&self, values: &str) -> anyhow::Result<Login> {
         let began = Instant::now();
-        self.apply(CHART, values).await?;
+        self.apply(&CHART, values).await?;
         self.rolled_out().await?;
         self.machines_are_set_up().await?;
         println!("install the chart ({:.1} s)", began.elapsed().as_secs_f64());

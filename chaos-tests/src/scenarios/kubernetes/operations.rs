@@ -33,7 +33,7 @@ pub(super) async fn upgrade(on: &Installation) -> anyhow::Result<()> {
 
     let load = Load::start(on, &login).await?;
     load.during("upgrade to this release", async {
-        on.apply(CHART, ADMISSION).await?;
+        on.apply(&CHART, ADMISSION).await?;
         settled(on).await
     })
     .await?;
@@ -47,7 +47,7 @@ pub(super) async fn upgrade(on: &Installation) -> anyhow::Result<()> {
     rollback.end = permissions::position(on)?;
     load.during("upgrade while the leader's pod is deleted", async {
         let leader = is_healthy(&login.client, 3).await?.leader.context("no leader")?;
-        on.apply(CHART, ADMISSION).await?;
+        on.apply(&CHART, ADMISSION).await?;
         on.kubectl(&["delete", "pod", &leader.name]).await?;
         settled(on).await
     })
@@ -78,7 +78,7 @@ pub(super) async fn scaling(on: &Installation) -> anyhow::Result<()> {
     };
     let load = Load::start(on, &login).await?;
     load.during("scale to 5 nodes with Helm", async {
-        on.apply(CHART, "replicas=5").await?;
+        on.apply(&CHART, "replicas=5").await?;
         has_nodes(5).await
     })
     .await?;
@@ -140,7 +140,7 @@ pub(super) async fn uninstall(on: &Installation) -> anyhow::Result<()> {
     pod_logins::activate(on).await?;
     say("uninstall", leaves_nothing(on)).await?;
     // The volumes and the Secret stay.
-    on.apply(CHART, "").await?;
+    on.apply(&CHART, "").await?;
     say("install again", settled(on)).await?;
     let login = on.log_in_again(login).await?;
     acknowledged.is_on_every_pod(on, &login).await?;

@@ -131,7 +131,7 @@ async fn is_refused(on: &Installation, namespace: &str, machine: &Machine, expec
 }
 
 async fn every_namespace(on: &Installation, machine: &Machine) -> anyhow::Result<()> {
-    on.apply(CHART, "podsMayPull=true").await?;
+    on.apply(&CHART, "podsMayPull=true").await?;
     runs(on, "new", machine).await?;
     let names = on.kubectl(&["get", "secrets", "--all-namespaces", "--output=name"]).await?;
     let is_ours = |name: &str| name == "secret/flotilla-secret" || name.starts_with("secret/sh.helm.release.");
@@ -145,7 +145,7 @@ async fn every_namespace(on: &Installation, machine: &Machine) -> anyhow::Result
 }
 
 async fn off_and_on(on: &Installation, cloud: &Machine) -> anyhow::Result<()> {
-    on.apply(CHART, "podsMayPull=true,nodeSetup.credentialProvider=false").await?;
+    on.apply(&CHART, "podsMayPull=true,nodeSetup.credentialProvider=false").await?;
     for machine in &on.cluster.all {
         has_provider(machine, false).await?;
         restart_kubelet(on, machine).await?;
