@@ -61,8 +61,12 @@ pub const LISTINGS: u32 = 7;
 /// A block with digests can also stop its tag, whatever that points at.
 pub const UNRESOLVED_BLOCKS: u32 = 7;
 
-/// The webhooks of all nodes pin or deny a tag that has named a blocked image.
+/// The webhooks of all nodes pin or deny a tag that has named a blocked image. A block can list such tags, and keeps the
+/// indexes that contain its manifests.
 pub const FORMER_TAGS: u32 = 7;
+
+/// A collection goes on after it has given a deleted manifest a longer history, which may be over already.
+pub const REQUEUED_HISTORY: u32 = 7;
 
 /// A signer can have an Ed25519 key.
 pub const ED25519_SIGNERS: u32 = 7;

@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -200,8 +201,8 @@ impl fmt::Display for Reason {
             Self::Blocked(Blocked::Itself, reason) => write!(out, "it is blocked ({reason}); use another image"),
             Self::Blocked(Blocked::Part(digest), reason) => write!(
                 out,
-                "it shares the platform {:.19}… with an image that is blocked ({reason}); build that platform again, or \
-                 narrow the block with `flotilla block --platform`",
+                "its platform {:.19}… is blocked ({reason}); build that platform again or, if it is harmless, narrow the block \
+                 with `flotilla block --platform`",
                 digest.to_string()
             ),
             Self::Blocked(Blocked::DeletedTag, reason) => {
@@ -515,9 +516,8 @@ fn objections<'a>(
         match &rule.verb {
             CompiledVerb::Deny if objectionable(rule, known, denied_tag) => object(Reason::Denied),
             CompiledVerb::Approve => is_approved |= approved(rule, known, known.proven_tag.as_ref()),
-            // A tag brings its requirements even without a proof, which images of other registries often lack.
             CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms, demands }
-                if objectionable(rule, known, known.reference.tag.as_ref()) =>
+                if objectionable(rule, known, required_tag(known)) =>
             {
                 let is_immutable = || {
                     let tag = known.repository.as_ref().zip(known.reference.tag.as_ref());
@@ -559,8 +559,17 @@ pub(super) fn applies(policies: &[&Policy], rule: &CompiledRule, known: &Known) 
     match rule.verb {
         CompiledVerb::Approve => approved(rule, known, known.proven_tag.as_ref()),
         CompiledVerb::Deny => objectionable(rule, known, deniable_tag(policies, known)),
-        CompiledVerb::Require { .. } => objectionable(rule, known, known.reference.tag.as_ref()),
+        CompiledVerb::Require { .. } => objectionable(rule, known, required_tag(known)),
     }
+}
+
+/// The tag that requirements consider. It needs no proof, which images of other registries often lack.
+fn required_tag(known: &Known) -> Option<&Tag> {
+    known
+        .reference
+        .tag
+        .as_ref()
+        .filter(|_| known.reference.digest.is_none() || !Bug::IgnoreTagBeforeDigest.is_planted())
 }
 
 /// The tag that denials consider. Before a digest it is only a label, unless the image owes its approval to it: what a

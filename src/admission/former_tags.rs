@@ -5,18 +5,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use flotilla_raft::{Registry, RepositoryName, Tag};
-use flotilla_storage::{Digest, StorageError};
+use flotilla_storage::StorageError;
 use quick_cache::sync::Cache;
 
 use crate::documents::block::{Block, Blocks};
+use crate::documents::former_tag::FormerTag;
 use crate::image::ImageGraph;
 
 /// For how many repositories the tags are remembered.
 const REPOSITORIES_MAX: usize = 10_000;
-
-/// The most indexes that contain a blocked manifest, and the most tags of each, that are found.
-const INDEXES_MAX: usize = 100;
-const TAGS_MAX: usize = 1000;
 
 /// How many versions of a tag are read. If it has moved more often, its repository is searched again.
 const VERSIONS_MAX: usize = 20;
@@ -74,17 +71,11 @@ impl OfRepository {
         revision: u64,
         repository: &RepositoryName,
     ) -> Result<Self, StorageError> {
-        let (images, mut tags) = (ImageGraph::new(registry, repository).with_deleted(), HashMap::new());
+        let mut tags = HashMap::new();
         for block in &blocks.all {
             for digest in &block.digests {
-                let mut named: Vec<Digest> = images.containers(*digest, INDEXES_MAX)?;
-                named.extend(images.record(digest)?.map(|_| *digest));
-                for manifest in named {
-                    // In this order, a tag that moves in between is found by the second.
-                    let current = registry.tags_of(repository, &manifest, None, TAGS_MAX)?;
-                    for tag in current.into_iter().chain(registry.former_tags_of(repository, &manifest, TAGS_MAX)?) {
-                        tags.entry(tag).or_insert_with(|| block.clone());
-                    }
+                for FormerTag { tag, .. } in FormerTag::of(registry, repository, *digest)? {
+                    tags.entry(tag).or_insert_with(|| block.clone());
                 }
             }
         }

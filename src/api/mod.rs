@@ -46,6 +46,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     repositories::configure(routes);
     documents::configure(routes);
     routes.service(blocks::plan_block);
+    routes.service(blocks::former_tags::blocked_tags);
     running::configure(routes);
     former::configure(routes);
     routes.service(audit::search_audit);

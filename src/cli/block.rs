@@ -147,8 +147,11 @@ impl BlockCommand {
             Err(error) if first.is_some() => return Err(error.context("the block is in force, but incomplete")),
             plan => plan?,
         };
-        let is_same =
-            |first: &BlockPlan| first.digests.is_superset(&plan.digests) && first.unresolved == plan.unresolved;
+        let is_same = |first: &BlockPlan| {
+            first.digests.is_superset(&plan.digests)
+                && first.former_tags.is_superset(&plan.former_tags)
+                && first.unresolved == plan.unresolved
+        };
         if self.yes && !first.as_ref().is_some_and(is_same) {
             written = Some(self.write(&plan).await?);
         }
@@ -198,8 +201,11 @@ impl BlockCommand {
     async fn write(&self, plan: &BlockPlan) -> anyhow::Result<anyhow::Result<()>> {
         let name = Block::name_for(&plan.image);
         let merged = |current: Option<Block>| {
-            let digests = current.into_iter().flat_map(|block| block.digests).chain(plan.digests.iter().copied());
-            Some(plan.text(&self.reason, &digests.collect()))
+            let mut block = plan.block(&self.reason);
+            if let Some(current) = current {
+                block.widen(&current);
+            }
+            Some(block.text())
         };
         // The same text changes nothing, so it may be sent again while a leader is elected.
         let answer = api::patiently(async || update(&self.node, &name, "", &merged).await).await?;
@@ -208,13 +214,14 @@ impl BlockCommand {
 
     async fn show(&self, plan: &BlockPlan) {
         say(format_args!("{}: {}", plan.image, counted(plan.digests.len(), "manifest")));
+        let platform = |digest: &Digest| plan.platforms.get(digest).map_or(String::new(), |name| format!(" ({name})"));
         for BlockedPlace { repository, digest, tags } in &plan.places {
             let names = if tags.is_empty() { String::new() } else { format!(":{}", tags.join(", ")) };
             let how = if plan.digests.contains(digest) { "" } else { " (an index that lists a blocked manifest)" };
-            say(format_args!("  {:.19}…  {repository}{names}{how}", digest.to_string()));
+            say(format_args!("  {:.19}…  {repository}{names}{}{how}", digest.to_string(), platform(digest)));
         }
         for digest in plan.digests.iter().filter(|digest| plan.places.iter().all(|place| place.digest != **digest)) {
-            say(format_args!("  {:.19}…  not stored here", digest.to_string()));
+            say(format_args!("  {:.19}…  not stored here{}", digest.to_string(), platform(digest)));
         }
         if plan.versions.len() > 1 {
             plan.versions.iter().take(LISTED_MAX).for_each(|version| say(version_line(version)));
@@ -229,7 +236,9 @@ impl BlockCommand {
             Ok(pulls) => pulls.iter().for_each(|line| say(format_args!("  pulled by  {line}"))),
             Err(error) => complain(format_args!("warning: cannot read the audit log: {error:#}")),
         }
-        plan.incomplete.iter().chain(&plan.warnings).for_each(|reason| complain(format_args!("warning: {reason}")));
+        // With --yes, the error says it a moment later.
+        let incomplete = plan.incomplete.iter().filter(|_| !self.yes);
+        incomplete.chain(&plan.warnings).for_each(|reason| complain(format_args!("warning: {reason}")));
         say("A block cannot stop");
         plan.pods_not_stopped.iter().for_each(|reason| say(format_args!("  - new pods, because {reason}")));
         plan.gaps.iter().for_each(|gap| say(format_args!("  - {gap}")));

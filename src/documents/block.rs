@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
+use super::former_tag::FormerTag;
 use super::image_reference::{ImageReference, lone_digest, misread_digest};
 use super::{InvalidDocument, yaml};
 use crate::values::name::looks_like_host;
@@ -18,6 +19,9 @@ use crate::values::text::bare;
 /// The most digests in a block.
 pub(crate) const DIGESTS_MAX: usize = 1000;
 
+/// How long the former tags of a block may be together. With its digests, they fit into a document.
+const FORMER_TAGS_BYTES: usize = 100 << 10;
+
 /// The longest reason, in characters. Clients get it with each refusal.
 const REASON_MAX: usize = 200;
 
@@ -25,7 +29,7 @@ const REASON_MAX: usize = 200;
 const NAME_CHARS: usize = 40;
 
 /// The document.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Block {
     #[serde(rename = "kind")]
@@ -39,9 +43,24 @@ pub(crate) struct Block {
     /// Whether the upstream has not said what the tag names, so that there may be further digests.
     #[serde(default)]
     unresolved: Option<bool>,
+    #[serde(default)]
+    former_tags: Option<BTreeSet<FormerTag>>,
 }
 
 impl Block {
+    /// The block of an image. If it `is_unresolved`, it stops its tag whatever that names.
+    pub(crate) fn new(image: &str, reason: &str, digests: &BTreeSet<Digest>, is_unresolved: bool) -> Self {
+        Self {
+            _kind: IgnoredAny,
+            name: Self::name_for(image),
+            image: image.to_owned(),
+            reason: reason.to_owned(),
+            digests: digests.iter().copied().collect(),
+            unresolved: is_unresolved.then_some(true),
+            former_tags: None,
+        }
+    }
+
     /// Parses the document.
     ///
     /// # Errors
@@ -76,20 +95,15 @@ impl Block {
         self.digests.is_empty() || self.unresolved == Some(true)
     }
 
+    /// The tags that named its image before a restore.
+    pub(crate) fn former_tags(&self) -> impl Iterator<Item = &FormerTag> {
+        self.former_tags.iter().flatten()
+    }
+
     /// The lowest level of the state at which all nodes understand it.
     pub(super) fn level(&self) -> u32 {
-        if self.unresolved.is_some() { level::UNRESOLVED_BLOCKS } else { level::BLOCKS }
-    }
-
-    /// Adds to the text of a block that it stops its tag whatever that names, if `is_so`.
-    pub(crate) fn with_unresolved(text: String, is_so: bool) -> String {
-        if is_so { text + "unresolved: true\n" } else { text }
-    }
-
-    /// The text of this block under another name.
-    pub(crate) fn renamed(&self, name: &str) -> String {
-        let text = Self::write_as(name, &self.image, &self.reason, &self.digests.iter().copied().collect());
-        Self::with_unresolved(text, self.unresolved == Some(true))
+        let unresolved = self.unresolved.map(|_| level::UNRESOLVED_BLOCKS);
+        unresolved.max(self.former_tags.as_ref().map(|_| level::FORMER_TAGS)).unwrap_or(level::BLOCKS)
     }
 
     /// Why it probably does not block what it names.
@@ -104,24 +118,43 @@ impl Block {
         })
     }
 
-    /// The text of the block of an image.
-    pub(crate) fn write(image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
-        Self::write_as(&Self::name_for(image), image, reason, digests)
+    /// Adds the digests and former tags of another block. Returns whether any was new.
+    pub(crate) fn widen(&mut self, other: &Self) -> bool {
+        let before = (self.digests.len(), self.former_tags().count());
+        self.digests = Vec::from_iter(self.digests.iter().chain(&other.digests).copied().collect::<BTreeSet<_>>());
+        self.add_former_tags(other.former_tags().cloned());
+        before != (self.digests.len(), self.former_tags().count())
     }
 
-    /// The text of this block with further digests; `None` if it has them all.
-    pub(crate) fn widened(&self, more: &[Digest]) -> Option<String> {
-        let digests: BTreeSet<_> = self.digests.iter().chain(more).copied().collect();
-        let text = Self::write_as(&self.name, &self.image, &self.reason, &digests);
-        (digests.len() > self.digests.len()).then(|| Self::with_unresolved(text, self.unresolved == Some(true)))
+    /// Adds as many former tags as fit. Returns the others.
+    pub(crate) fn add_former_tags(&mut self, tags: impl IntoIterator<Item = FormerTag>) -> Vec<FormerTag> {
+        let line_bytes = |tag: &FormerTag| tag.to_string().len() + "- \"\"\n".len();
+        let (mut bytes, mut left) = (self.former_tags().map(line_bytes).sum::<usize>(), Vec::new());
+        for tag in tags {
+            let all = self.former_tags.get_or_insert_default();
+            if all.contains(&tag) {
+                continue;
+            }
+            if bytes + line_bytes(&tag) > FORMER_TAGS_BYTES {
+                left.push(tag);
+                continue;
+            }
+            bytes += line_bytes(&tag);
+            all.insert(tag);
+        }
+        left
     }
 
-    /// The text of a block with this name.
-    fn write_as(name: &str, image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
+    /// The document. It only has the fields that it needs, because earlier releases cannot read the others.
+    pub(crate) fn text(&self) -> String {
+        let Self { name, image, reason, digests, .. } = self;
         let list = if digests.is_empty() { " []" } else { "" };
         let mut text =
             format!("kind: block\nname: {name}\nimage: {}\nreason: {}\ndigests:{list}\n", json!(image), json!(reason));
         text.extend(digests.iter().map(|digest| format!("- {digest}\n")));
+        text.extend(self.former_tags().next().map(|_| "former_tags:\n"));
+        text.extend(self.former_tags().map(|name| format!("- {}\n", json!(name))));
+        text.extend((self.unresolved == Some(true)).then_some("unresolved: true\n"));
         text
     }
 
@@ -199,7 +232,7 @@ pub(crate) struct Blocks {
     by_digest: HashMap<Digest, Arc<Block>>,
     /// Those that name a tag with its registry, by the repository in that name.
     by_repository: HashMap<String, Vec<(ImageReference, Arc<Block>)>>,
-    /// Those that name a tag without a registry, by `REPOSITORY:TAG`.
+    /// Those that name a tag without a registry, also among their former tags, by `REPOSITORY:TAG`.
     by_short_name: HashMap<String, Arc<Block>>,
 }
 
@@ -214,7 +247,8 @@ impl Blocks {
         }
         let short = all.iter().filter(|block| !has_registry(&block.image));
         let short = short.filter_map(|block| Some((bare(&block.image).split('@').next()?.to_owned(), block.clone())));
-        Self { by_digest: digests.collect(), by_repository, by_short_name: short.collect(), all }
+        let former = all.iter().flat_map(|block| block.former_tags().map(|tag| (tag.to_string(), block.clone())));
+        Self { by_digest: digests.collect(), by_repository, by_short_name: former.chain(short).collect(), all }
     }
 
     pub(crate) fn of_digest(&self, digest: &Digest) -> Option<&Arc<Block>> {
@@ -242,11 +276,15 @@ mod tests {
     use super::*;
     use crate::documents::parse_all;
 
+    fn write(image: &str, reason: &str, digests: &BTreeSet<Digest>) -> String {
+        Block::new(image, reason, digests, false).text()
+    }
+
     #[test]
     fn a_written_block_is_a_valid_document_whatever_its_image_is_called() {
         let digest = Digest::of(Algorithm::Sha256, b"");
         for image in ["docker.io/aquasec/trivy:0.69.4", "a:_", &format!("[::1]:5000/a__b@{digest}")] {
-            let text = Block::write(image, "says \"no\": #1", &[digest].into());
+            let text = write(image, "says \"no\": #1", &[digest].into());
             assert_eq!(parse_all(&text).unwrap()[0].name.name(), Block::name_for(image));
             let block = Block::parse(&text).unwrap();
             assert_eq!((&*block.image, &*block.reason, block.digests), (image, "says \"no\": #1", vec![digest]));
@@ -262,7 +300,7 @@ mod tests {
             ("team/app:v1", "x", "nothing would be blocked"),
             ("docker.io/a/b:1", " ", "reason: must be a single line"),
         ] {
-            let refusal = Block::parse(&Block::write(image, reason, &BTreeSet::new())).unwrap_err().to_string();
+            let refusal = Block::parse(&write(image, reason, &BTreeSet::new())).unwrap_err().to_string();
             assert!(refusal.contains(said), "{refusal}");
         }
     }
@@ -286,7 +324,7 @@ mod tests {
         assert!(matches!(BlockTarget::parse("sha256:v1"), Ok(BlockTarget::Image(_))));
 
         for one in [digest, long] {
-            parse_all(&Block::write(&one.to_string(), "x", &[one].into())).unwrap();
+            parse_all(&write(&one.to_string(), "x", &[one].into())).unwrap();
         }
         for (image, digests, said, is_readable) in [
             (format!("docker.io/library/{digest}"), vec![], "is not blocked", true),
@@ -295,7 +333,7 @@ mod tests {
             (format!("@{digest}"), vec![digest], "write sha256:", false),
             (digest.hex().to_string(), vec![digest], "write sha256:", false),
         ] {
-            let text = Block::write(&image, "x", &digests.into_iter().collect());
+            let text = write(&image, "x", &digests.into_iter().collect());
             let refusal = parse_all(&text).unwrap_err().to_string();
             assert!(refusal.contains(said), "{image}: {refusal}");
             assert_eq!(Block::parse(&text).is_ok(), is_readable, "{image}");
@@ -304,7 +342,7 @@ mod tests {
 
     #[test]
     fn a_blocked_tag_is_denied_by_name_only_while_its_digest_is_unknown() {
-        let text = Block::write("docker.io/library/a:1", "x", &[Digest::of(Algorithm::Sha256, b"")].into());
+        let text = write("docker.io/library/a:1", "x", &[Digest::of(Algorithm::Sha256, b"")].into());
         let blocks = Blocks::new(vec![Arc::new(Block::parse(&text).unwrap())]);
         let is_denied = |tag: &str, is_resolved| {
             blocks.of_name("docker.io/library/a", &tag.parse().unwrap(), is_resolved).is_some()
@@ -314,18 +352,39 @@ mod tests {
 
     #[test]
     fn an_unresolved_block_stops_its_tag_although_it_has_digests() {
-        let text = Block::write("docker.io/library/a:1", "x", &[Digest::of(Algorithm::Sha256, b"")].into());
-        let block = Block::parse(&Block::with_unresolved(text, true)).unwrap();
-        assert_eq!(block.level(), level::UNRESOLVED_BLOCKS);
-        let widened = Block::parse(&block.widened(&[Digest::of(Algorithm::Sha256, b"more")]).unwrap()).unwrap();
+        let of = |content: &[u8], is_unresolved| {
+            Block::new("docker.io/library/a:1", "x", &[Digest::of(Algorithm::Sha256, content)].into(), is_unresolved)
+        };
+        let mut block = of(b"", true);
+        assert!(block.widen(&of(b"more", false)));
+        let widened = Block::parse(&block.text()).unwrap();
+        assert_eq!(widened.level(), level::UNRESOLVED_BLOCKS);
         assert!(
             Blocks::new(vec![widened.into()]).of_name("docker.io/library/a", &"1".parse().unwrap(), true).is_some()
         );
     }
 
     #[test]
+    fn the_largest_block_is_a_valid_document_and_its_former_tags_need_a_level() {
+        let digests = (0..DIGESTS_MAX).map(|number| Digest::of(Algorithm::Sha512, &number.to_be_bytes())).collect();
+        let mut block = Block::new("a:1", "x", &digests, false);
+        assert_eq!(block.level(), level::BLOCKS);
+        let tag = |number| format!("team/app:build-{number}").try_into().unwrap();
+        let left = block.add_former_tags((0..5000).map(tag));
+        parse_all(&block.text()).unwrap();
+        let read = Block::parse(&block.text()).unwrap();
+        assert!(!left.is_empty() && left.len() < 1000);
+        assert_eq!((read.former_tags().count(), read.level()), (5000 - left.len(), level::FORMER_TAGS));
+        let refusal = Block::parse(&(write("a:1", "x", &digests) + "former_tags: [reg.example:5000/a:1]")).unwrap_err();
+        assert!(refusal.to_string().contains("without a registry"), "{refusal}");
+    }
+
+    #[test]
     fn a_block_without_digests_is_found_beside_another_one_of_the_same_tag() {
-        let block = |name, digests| Block::parse(&Block::write_as(name, "reg.example/hub/a:1", "x", &digests)).unwrap();
+        let block = |name: &str, digests| Block {
+            name: name.into(),
+            ..Block::new("reg.example/hub/a:1", "x", &digests, false)
+        };
         let (unknown, known) =
             (block("unknown", [].into()), block("known", [Digest::of(Algorithm::Sha256, b"")].into()));
         let blocks = Blocks::new(vec![unknown.into(), known.into()]);

@@ -12,6 +12,7 @@ pub(crate) mod authorities;
 pub(crate) mod block;
 pub(crate) mod demand;
 pub(crate) mod files;
+pub(crate) mod former_tag;
 pub(crate) mod image_reference;
 pub(crate) mod images;
 pub(crate) mod in_force;

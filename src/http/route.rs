@@ -91,6 +91,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/documents/{kind}/{name}/rollback", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/admission/explain", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/blocks/plan", CaughtUp, &[("GET", ADMIN)]),
+        Resource::new("/api/v1/blocks/tags", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/running", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/running/fetch", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/running/preview", CaughtUp, &[("POST", ADMIN)]),

@@ -74,6 +74,19 @@ impl<'a> ImageGraph<'a> {
         Ok(self.manifests(image)?.into_iter().map(|(digest, _)| digest).collect())
     }
 
+    /// Whether a block stops a manifest, or one below it.
+    pub(crate) fn has_blocked(&self, image: Digest) -> Read<bool> {
+        if self.registry.kind_revision("block")? == 0 {
+            return Ok(false);
+        }
+        for digest in self.digests(image)? {
+            if self.registry.blocked_by(&digest)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// All manifests that belong to these images: those below them, and everything that is attached to any of these.
     pub(crate) fn whole(&self, images: impl IntoIterator<Item = Digest>) -> Read<Vec<Digest>> {
         let (mut descent, mut found) = (Descent::new(images), Vec::new());

@@ -242,10 +242,13 @@ struct Records {
     /// For an index, the sizes of its manifests; `None` for those that are not here.
     sizes: Vec<Option<u64>>,
     summary: Summary,
+    /// Whether a block stops it, or a manifest below it.
+    is_blocked: bool,
 }
 
 fn records(repository: &Repository, reference: &str, image: &Image) -> Result<Records, StorageError> {
     let mut records = Records { summary: Summary::of(repository, &image.digest)?, ..Records::default() };
+    records.is_blocked = repository.is_blocked(&image.digest)?;
     if let Ok(tag) = reference.parse::<Tag>() {
         records.history = repository.tag_history(&tag, None, SHOWN_MAX)?;
         records.tags = repository.tags(None, SUGGESTED_MAX)?;
@@ -331,6 +334,7 @@ pub(super) async fn show(
         (heading(&repository, separator, &name))
         @match &refusal {
             Some(refusal) => p.verdict.warning { bdi { (capitalized(refusal)) } },
+            None if records.is_blocked => p.verdict.warning { "One of its platforms is blocked, so pods with this image are denied." },
             None => pre { code { (Artifact::of(&image.manifest).pull(&full_name, is_plain(request))) } },
         }
         @if image.document.is_null() && refusal.is_none() { p.notice { "The manifest is too large to be shown here." } }

@@ -1,6 +1,7 @@
 //! Tags such as `sha256-….sig`, which attach something to an image. They are not releases, and last as long as that image.
 
 use flotilla_raft::{RepositoryName, Tag, WholeState as _};
+use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
 use super::Upkeep;
@@ -44,6 +45,9 @@ impl Upkeep {
             Some(Companion::Referrers) => images.is_index_of_referrers(digest)?,
             kind => kind.is_some(),
         };
+        if is_attachment && Bug::CountOrphansAsReleases.is_planted() {
+            return Ok(TagRole::Release);
+        }
         Ok(if is_attachment { TagRole::Orphan } else { TagRole::Lookalike })
     }
 

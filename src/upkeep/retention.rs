@@ -293,7 +293,7 @@ impl Upkeep {
     fn is_kept(&self, tag: &ExpiredTag, kept: Option<&Kept<'_>>, in_use: &InUse) -> Result<bool, StorageError> {
         let ExpiredTag { repository, tag, digest, moved_ms, .. } = tag;
         let runs = in_use.has_tag(repository, tag) || in_use.has_digest(repository, digest);
-        let is_evidence = self.consensus.registry().blocked_by(digest)?.is_some();
+        let is_evidence = ImageGraph::new(self.consensus.registry(), repository).has_blocked(*digest)?;
         if runs || is_evidence || self.consensus.rules().immutable(repository, tag).is_some() {
             return Ok(true);
         }
@@ -352,7 +352,8 @@ impl Upkeep {
             };
             let runs = in_use.has_digest(repository, &untagged.digest)
                 || in_use.needs_signatures_of(repository, &untagged.digest);
-            if !is_kept && !is_signature && !runs {
+            let is_evidence = ImageGraph::new(consensus.registry(), repository).has_blocked(untagged.digest)?;
+            if !is_kept && !is_signature && !runs && !is_evidence {
                 found.push(untagged);
             }
         }

@@ -227,7 +227,7 @@ impl Fetcher {
         }
     }
 
-    /// The manifests of a repository that are blocked.
+    /// The manifests of a repository that are blocked, or contain one that is.
     fn blocked_in(&self, repository: &RepositoryName) -> Result<Vec<Digest>, StorageError> {
         let (registry, mut blocked, mut last) = (self.0.consensus.registry(), Vec::new(), None);
         if registry.kind_revision("block")? == 0 {
@@ -237,7 +237,7 @@ impl Fetcher {
             let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;
             last = page.last().map(|(digest, _)| *digest);
             for (digest, _) in page {
-                blocked.extend(registry.blocked_by(&digest)?.map(|_| digest));
+                blocked.extend(ImageGraph::new(registry, repository).has_blocked(digest)?.then_some(digest));
             }
             if last.is_none() {
                 return Ok(blocked);

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use flotilla_raft::{RepositoryName, WholeState as _};
+use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 use quick_cache::sync::Cache;
 
@@ -117,6 +118,7 @@ impl Fetcher {
         }
         // Admission does not read it, but clients cannot copy the signature without it.
         if let Some(config) = config
+            && !Bug::SkipConfigOfSignature.is_planted()
             && let Err(error) = self.keep_blob(cached, config).await
         {
             tracing::debug!(%error, repository = %cached.repository, %digest, "cannot fetch the config of a signature");

@@ -25,6 +25,16 @@ pub enum Bug {
     RemoveWithoutQuorum,
     /// The level is raised while older releases still run.
     RaiseLevelEarly,
+    /// The signature of an image that is gone takes a place among the newest tags.
+    CountOrphansAsReleases,
+    /// An import pushes a cached index as if it had all its platforms.
+    ImportPartialAsWhole,
+    /// The cache stores a signature without its config.
+    SkipConfigOfSignature,
+    /// A requirement for some tags does not apply if a digest follows the tag.
+    IgnoreTagBeforeDigest,
+    /// An import replaces blocks with those of the backup.
+    ImportReplacesBlocks,
 }
 
 impl Bug {

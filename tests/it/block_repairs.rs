@@ -94,7 +94,8 @@ fn a_fix_that_shares_a_platform_is_told_to_narrow_the_block() -> Result<()> {
         let bad = push_index_of(&client, "app", "v1", &[(&inner, "")]).await?;
         let (rebuilt, _) = push_small(cluster, "app", "rebuilt").await?;
         let fix = push_index_of(&client, "app", "fix", &[(&rebuilt.digest, "amd64"), (&platforms[1], "arm64")]).await?;
-        block(cluster, "app:v1").await?;
+        let said = block(cluster, "app:v1").await?;
+        ensure!(said.contains("app (linux/arm64)"), "{said}");
         let refused = client.manifest("app", &platforms[1]).await?.expect(&[403])?.text();
         for message in [denial(cluster, "reg.example/app:fix").await?, refused] {
             ensure!(message.contains("--platform"), "{message}");
@@ -105,10 +106,12 @@ fn a_fix_that_shares_a_platform_is_told_to_narrow_the_block() -> Result<()> {
         client.manifest("app", &platforms[0]).await?.expect(&[403])?;
         client.manifest("app", &platforms[1]).await?.expect(&[200])?;
         denial(cluster, "reg.example/app:v1").await?;
+        let page = client.get("/ui/repositories/app?image=inner").await?.expect(&[200])?.text();
+        ensure!(page.contains("One of its platforms is blocked") && !page.contains("docker pull"), "{page}");
         ensure!(admit(cluster, &format!("reg.example/app@{fix}")).await?.is_ok());
         let (done, said) =
             command(cluster, &["block", "app:fix", "--reason", "x", "--yes", "--platform", "linux/s390x"]).await?;
-        ensure!(!done && said.contains("has no such image") && !said.contains("in force"), "{said}");
+        ensure!(!done && said.contains("no such image for this platform") && !said.contains("in force"), "{said}");
         Ok(())
     })
 }
@@ -155,13 +158,13 @@ fn a_cached_tag_stays_stopped_until_its_upstream_has_said_what_it_names() -> Res
     on_registries_with(single(), async |origin, proxy, cluster| {
         let client = cluster.client();
         client.apply(&settings(&proxy.url, NAMES)).await?;
-        push_small(origin, "tool", "v1").await?;
+        let (cached, _) = push_small(origin, "tool", "v1").await?;
         client.manifest("hub/tool", "v1").await?.expect(&[200])?;
         let (unseen, _) = push_small(origin, "tool", "v1").await?;
         proxy.now(|_| status(503));
-        ensure!(block(cluster, "hub.example/tool:v1").await.is_err());
+        ensure!(block(cluster, "hub.example/tool:v1 --current").await.is_err());
         let document = async || succeeds(cluster, &["get", "block"]).await;
-        ensure!(document().await?.contains("unresolved: true"));
+        ensure!(document().await?.contains("unresolved: true") && document().await?.contains(&cached.digest));
         proxy.now(|_| None);
         client.manifest("hub/tool", "v1").await?.expect(&[403])?;
         denial(cluster, "hub.example/tool:v1").await?;

@@ -1,13 +1,20 @@
 //! Blocked manifests. Nodes do not serve them, and no command deletes them (invariant I33).
 
+use std::collections::BTreeSet;
+
 use flotilla_storage::{Digest, StorageError};
 
 use super::{State, keys};
 use crate::answer::Refusal;
+use crate::level;
 use crate::names::{DocumentName, RepositoryName};
+use crate::records::{FormerManifest, ManifestRecord};
 
 /// How many blocked digests one scan reads.
 const PAGE: usize = 500;
+
+/// How many manifests below an index are checked for a block.
+const BELOW_MAX: usize = 1000;
 
 /// Replaces the digests of a block.
 pub(super) fn set(state: &mut State<'_>, block: &DocumentName, digests: &[Digest]) -> Result<(), StorageError> {
@@ -27,6 +34,35 @@ pub(super) fn set(state: &mut State<'_>, block: &DocumentName, digests: &[Digest
 /// The refusal to delete a manifest, if it is blocked.
 pub(super) fn refusal(state: &State<'_>, digest: &Digest) -> Result<Option<Refusal>, StorageError> {
     Ok(of(state, digest)?.into_iter().next().map(|block| Refusal::Blocked { block }))
+}
+
+/// The refusal to delete a manifest of a repository. From [`level::FORMER_TAGS`] on, that includes an index with a blocked
+/// manifest below it: without the index, nodes would not know that its digest and its tags lead there.
+pub(super) fn refusal_below(
+    state: &State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<Option<Refusal>, StorageError> {
+    if state.level()? < level::FORMER_TAGS || state.first_after(&keys::all_blocked(), None)?.is_none() {
+        return refusal(state, digest);
+    }
+    let (mut left, mut seen) = (vec![*digest], BTreeSet::new());
+    while seen.len() < BELOW_MAX
+        && let Some(next) = left.pop()
+    {
+        if !seen.insert(next) {
+            continue;
+        }
+        if let Some(refusal) = refusal(state, &next)? {
+            return Ok(Some(refusal));
+        }
+        let record = match state.get::<ManifestRecord>(&keys::manifest(repository, &next))? {
+            None => state.get::<FormerManifest>(&keys::former(repository, &next))?.map(|former| former.record),
+            present => present,
+        };
+        left.extend(record.into_iter().flat_map(|record| record.children()));
+    }
+    Ok(None)
 }
 
 /// The refusal to delete a repository, if it holds a blocked manifest or keeps one for history.

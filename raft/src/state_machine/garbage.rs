@@ -34,7 +34,10 @@ pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> 
             }
             match candidate {
                 Candidate::Former(repository, digest) => {
-                    if is_kept_longer(state, &repository, &digest)? {
+                    let is_blocked = blocks::refusal_below(state, &repository, &digest)?.is_some();
+                    if is_kept_longer(state, &repository, &digest, is_blocked)? {
+                        // Its new time may be over as well.
+                        collected.more |= !is_blocked && state.level()? >= level::REQUEUED_HISTORY;
                         continue;
                     }
                     if !history::forget_pairs(state, &repository, &digest)? {
@@ -71,10 +74,14 @@ pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> 
 
 /// Whether a deleted manifest is kept for longer, because it is blocked or the rules have changed. Then it is put back into
 /// the queue.
-fn is_kept_longer(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+fn is_kept_longer(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    is_blocked: bool,
+) -> Result<bool, StorageError> {
     let key = keys::former(repository, digest);
     let Some(mut former) = state.get::<FormerManifest>(&key)? else { return Ok(false) };
-    let is_blocked = blocks::refusal(state, digest)?.is_some();
     let queued_ms = if is_blocked { state.time_ms() } else { queued_ms(state, repository, former.deleted_ms) };
     if !is_blocked && (former.queued_ms == 0 || queued_ms <= former.queued_ms) {
         return Ok(false);

@@ -107,7 +107,7 @@ pub(super) fn delete(state: &mut State<'_>, repository: &RepositoryName, digest:
     let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, digest))? else {
         return Ok(Err(state.unknown(repository, Refusal::ManifestUnknown)?));
     };
-    if let Some(refusal) = blocks::refusal(state, digest)? {
+    if let Some(refusal) = blocks::refusal_below(state, repository, digest)? {
         return Ok(Err(refusal));
     }
     // Without this rule, images would lose platforms, even those with an immutable tag.
@@ -136,7 +136,7 @@ pub(super) fn evict(state: &mut State<'_>, repository: &RepositoryName, digest: 
     let Some(record) = record.filter(|_| is_fetched) else {
         return Ok(Err(state.unknown(repository, Refusal::ManifestUnknown)?));
     };
-    if let Some(refusal) = blocks::refusal(state, digest)? {
+    if let Some(refusal) = blocks::refusal_below(state, repository, digest)? {
         return Ok(Err(refusal));
     }
     match tags::remove_of(state, repository, digest, TAGS_MAX)? {
@@ -200,7 +200,7 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
         }
         let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, digest))? else { continue };
         if state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
-            || blocks::refusal(state, digest)?.is_some()
+            || blocks::refusal_below(state, repository, digest)?.is_some()
         {
             continue;
         }

@@ -30,6 +30,8 @@ pub(super) struct ManifestSearch<'a> {
     /// The repository whose upstream may be asked, and until when.
     upstream: Option<(RepositoryName, Instant)>,
     fetched: HashMap<Digest, Manifest>,
+    /// The platforms that the indexes which were read give to their entries.
+    pub(super) platforms: HashMap<Digest, String>,
     /// Why the upstream did not answer.
     pub(super) failure: Option<String>,
 }
@@ -37,7 +39,8 @@ pub(super) struct ManifestSearch<'a> {
 impl<'a> ManifestSearch<'a> {
     pub(super) fn new(node: &'a Node, holders: PlaceSearch, cached: Option<RepositoryName>) -> Self {
         let upstream = cached.map(|repository| (repository, Instant::now() + UPSTREAM_LIMIT));
-        Self { node, holders: Arc::new(Mutex::new(holders)), upstream, fetched: HashMap::new(), failure: None }
+        let holders = Arc::new(Mutex::new(holders));
+        Self { node, holders, upstream, fetched: HashMap::new(), platforms: HashMap::new(), failure: None }
     }
 
     /// The digest that the upstream has for a reference; `None` if it has none, or is not asked, or fails.
@@ -65,6 +68,9 @@ impl<'a> ManifestSearch<'a> {
             let index = self.read(digest, perhaps_indexes.contains(&digest)).await?;
             perhaps_indexes
                 .extend(index.manifests.iter().filter(|entry| entry.is_nested_index()).map(|entry| entry.digest));
+            self.platforms.extend(index.manifests.iter().filter_map(|entry| {
+                Some((entry.digest, entry.platform.as_ref().filter(|platform| platform.is_real())?.to_string()))
+            }));
             if platforms.is_empty() {
                 descent.add(index.manifests.iter().map(|entry| entry.digest));
             } else {

@@ -1,5 +1,6 @@
 //! The HTTP API that prepares a block: which manifests it has to name, what it would stop, and what it cannot stop.
 
+pub(super) mod former_tags;
 mod manifests;
 mod places;
 mod plan;
@@ -28,6 +29,7 @@ use crate::oci::extract::Reference;
 use crate::timestamp::{now, rfc3339};
 use crate::values::duration;
 use crate::values::text::bare;
+pub(crate) use former_tags::BlockedTags;
 use manifests::ManifestSearch;
 pub(crate) use places::BlockedPlace;
 use places::PlaceSearch;
@@ -168,10 +170,16 @@ impl<'a> Planner<'a> {
         };
         plan.digests = self.manifests(&versions, &mut search, &mut plan.warnings).await?;
         if narrowed && is_resolved && plan.digests.is_empty() {
+            let what = match choice {
+                _ if versions.digests(true).next().is_some() => "for this platform",
+                VersionChoice::Since(_) => "from that time",
+                _ => "now",
+            };
             return Err(refused(format_args!(
-                "{text} has no such image: `flotilla block --dry-run` lists its versions"
+                "{text} has no such image {what}: with --dry-run and no other option, `flotilla block` lists what it has"
             )));
         }
+        plan.platforms = search.platforms.into_iter().filter(|(digest, _)| plan.digests.contains(digest)).collect();
         let is_known = !versions.0.is_empty();
         if matches!(target, BlockTarget::Image(image) if image.digest.is_none()) {
             plan.versions = versions.0.into_iter().take(DIGESTS_MAX).collect();
@@ -189,6 +197,10 @@ impl<'a> Planner<'a> {
                 )));
             }
             plan.places = holders.lock().places(&plan.digests)?;
+            // Otherwise, they would be lost if this block takes the place of a wider one.
+            let overlapping =
+                blocks.all.iter().filter(|other| other.digests.iter().any(|one| plan.digests.contains(one)));
+            plan.former_tags = overlapping.flat_map(|other| other.former_tags().cloned()).collect();
             Ok(plan)
         })
         .await?;

@@ -7,6 +7,7 @@ use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::documents::former_tag::FormerTag;
 use crate::image::ImageGraph;
 
 /// How many repositories are read at a time.
@@ -65,13 +66,32 @@ impl PlaceSearch {
         Ok(found)
     }
 
+    /// The tags that name or have named these manifests, or indexes that contain them.
+    pub(super) fn tags(&mut self, digests: &[Digest]) -> Result<BTreeSet<FormerTag>, StorageError> {
+        let mut tags = BTreeSet::new();
+        for digest in digests {
+            for repository in self.repositories(digest)? {
+                tags.extend(FormerTag::of(&self.registry, &repository, *digest)?);
+            }
+        }
+        Ok(tags)
+    }
+
+    /// The repositories that hold a manifest, and the one that was named: a cached index lists platforms that nobody has pulled.
+    fn repositories(&mut self, digest: &Digest) -> Result<BTreeSet<RepositoryName>, StorageError> {
+        let named = self.likely.first().cloned();
+        Ok(self.of(digest)?.into_iter().map(|(repository, _)| repository).chain(named).collect())
+    }
+
     /// The places of these manifests, and of the indexes that contain them.
     pub(super) fn places(&mut self, digests: &BTreeSet<Digest>) -> Result<Vec<BlockedPlace>, StorageError> {
         let mut found = BTreeSet::new();
         for digest in digests {
-            for (repository, _) in self.of(digest)? {
-                let indexes = ImageGraph::new(&self.registry, &repository).containers(*digest, NAMES_MAX)?;
-                found.extend(indexes.into_iter().chain([*digest]).map(|digest| (repository.clone(), digest)));
+            for repository in self.repositories(digest)? {
+                let images = ImageGraph::new(&self.registry, &repository);
+                let itself = images.with_deleted().record(digest)?.map(|_| *digest);
+                let manifests = images.containers(*digest, NAMES_MAX)?.into_iter().chain(itself);
+                found.extend(manifests.map(|digest| (repository.clone(), digest)));
             }
         }
         let with_tags = |(repository, digest)| {

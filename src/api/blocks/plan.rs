@@ -1,6 +1,6 @@
 //! What operators are told before they block an image.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 use super::places::BlockedPlace;
 use super::versions::PlannedVersion;
 use crate::documents::block::Block;
+use crate::documents::former_tag::FormerTag;
 
 /// What blocking an image means.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -18,6 +19,14 @@ pub(crate) struct BlockPlan {
     /// The manifests to block: the chosen versions of a tag, everything below them, and what is blocked already.
     #[schema(value_type = Vec<String>)]
     pub(crate) digests: BTreeSet<Digest>,
+    /// The platforms of those among them that an index lists.
+    #[serde(default)]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub(crate) platforms: BTreeMap<Digest, String>,
+    /// For the document: the former tags of restored blocks with some of the same manifests, which the history lacks.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub(crate) former_tags: BTreeSet<FormerTag>,
     /// Whether the document has to stop the tag whatever it names, because its upstream has not said what that is.
     #[serde(default)]
     pub(crate) unresolved: bool,
@@ -47,9 +56,11 @@ pub(crate) struct BlockPlan {
 }
 
 impl BlockPlan {
-    /// The document that blocks these digests under the name of this plan.
-    pub(crate) fn text(&self, reason: &str, digests: &BTreeSet<Digest>) -> String {
-        Block::with_unresolved(Block::write(&self.image, reason, digests), self.unresolved)
+    /// The document for this plan.
+    pub(crate) fn block(&self, reason: &str) -> Block {
+        let mut block = Block::new(&self.image, reason, &self.digests, self.unresolved);
+        block.add_former_tags(self.former_tags.iter().cloned());
+        block
     }
 
     /// Adds a reason to [`BlockPlan::incomplete`].

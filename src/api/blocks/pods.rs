@@ -90,7 +90,7 @@ impl BlockPlan {
             return;
         }
         let verdicts = async {
-            let applied = parse_stored(&self.text("planned", &self.digests)).map_err(|invalid| invalid.to_string())?;
+            let applied = parse_stored(&self.block("planned").text()).map_err(|invalid| invalid.to_string())?;
             let assumption = Assumption::Changed { applied, deleted: Vec::new() };
             node.admission.verdicts(placed.as_slice().into(), assumption).await.map_err(|error| error.message())
         };

@@ -9,22 +9,25 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use bytesize::ByteSize;
+use flotilla_raft::rules::glob;
 use flotilla_storage::{Algorithm, Digest};
 use futures::{future, stream};
 use reqwest::{Method, StatusCode};
 
 use super::layout::{
-    BLOB, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, INDEX, Index, LOST, LOST_MANIFESTS,
-    OCI_INDEX, PART, REVISION,
+    BLOB, BLOCKED_TAGS, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, INDEX, Index, LOST,
+    LOST_MANIFESTS, OCI_INDEX, PART, REVISION,
 };
 use super::prune::Prune;
 use super::store::Archive;
 use super::verify::Verify;
+use crate::api::blocks::BlockedTags;
 use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, Node};
 use crate::cli::documents;
 use crate::cli::input;
 use crate::cli::output::{complain, counted, say};
+use crate::documents::block::Block;
 use crate::timestamp::{now, rfc3339};
 use images::{Contents, Listing, ManifestTarget};
 
@@ -203,10 +206,10 @@ impl Export {
         let Some(lost_blobs) = blobs::copy(&self.node, archive, needed, needed_bytes).await? else { return Ok(None) };
         if self.everything {
             let texts = documents::texts(&self.node, None, Some(listing.revision)).await?;
-            listing.manifests.extend(put_documents(archive, DOCUMENTS, texts).await?);
+            listing.manifests.extend(self.put_with_tags(archive, DOCUMENTS, texts).await?);
         }
         let blocks = listing.blocks.iter().cloned().collect();
-        listing.manifests.extend(put_documents(archive, BLOCKS, blocks).await?);
+        listing.manifests.extend(self.put_with_tags(archive, BLOCKS, blocks).await?);
         // Another command may have deleted blobs that this one relied on.
         let present = archive.contents().await?;
         let is_gone =
@@ -214,6 +217,32 @@ impl Export {
         ensure!(!listing.contents().any(is_gone), "blobs were deleted from {archive} during the export: run it again");
         let size_bytes = needed_bytes - lost_blobs.iter().map(|blob| listing.blobs[blob].1).sum::<u64>();
         Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes }))
+    }
+
+    /// Writes documents, and notes the exported tags that have named the images of the blocks among them.
+    async fn put_with_tags(
+        &self,
+        archive: &Archive,
+        media_type: &str,
+        texts: Vec<String>,
+    ) -> anyhow::Result<Option<Descriptor>> {
+        let names: HashSet<String> = texts.iter().filter_map(|text| Some(Block::parse(text).ok()?.name)).collect();
+        let mut entry = put_documents(archive, media_type, texts).await?;
+        let Some(Descriptor { annotations, .. }) = entry.as_mut().filter(|_| !names.is_empty()) else {
+            return Ok(entry);
+        };
+        let answer =
+            self.node.open(Method::GET, "/api/v1/blocks/tags", |request| request.timeout(api::PATIENCE)).await?;
+        // Releases before 0.14 do not know these tags.
+        if answer.status() == StatusCode::NOT_FOUND {
+            return Ok(entry);
+        }
+        let BlockedTags { mut blocks } = api::accepted(answer).await?.json().await?;
+        let wanted = glob(&self.repository).context("invalid --repository")?;
+        blocks.retain(|name, _| names.contains(name));
+        blocks.values_mut().for_each(|tags| tags.retain(|tag| wanted.is_match(tag.repository.as_str())));
+        annotations.insert(BLOCKED_TAGS.into(), serde_json::to_string(&blocks)?);
+        Ok(entry)
     }
 
     /// Checks that the images may take the place of the previous export.

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use flotilla_raft::rules::glob;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
+use flotilla_storage::planted::Bug;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
@@ -205,7 +206,7 @@ impl Import {
 
         if let Provider::Archive(archive, _) = &provider {
             for entry in blocks {
-                self.apply_blocks(archive, &entry.digest, &images).await?;
+                self.apply_blocks(archive, &entry, &images).await?;
             }
         }
 
@@ -226,7 +227,7 @@ impl Import {
         say(format_args!("Imported {imported}; changed {}.", counted(changed.count, "tag")));
         for document in documents {
             if let Provider::Archive(archive, _) = &source.provider {
-                self.apply_documents(archive, &document.digest).await?;
+                self.apply_documents(archive, &document).await?;
             }
         }
         Ok(changed)
@@ -421,7 +422,8 @@ impl Import {
             } else {
                 source.export.as_ref().is_some_and(was_fetched)
             };
-            let restore = Restore { is_fetched, is_partial: !absent.is_empty() && lacking.is_none() };
+            let is_partial = !absent.is_empty() && lacking.is_none() && !Bug::ImportPartialAsWhole.is_planted();
+            let restore = Restore { is_fetched, is_partial };
             self.put_manifest(source, &key, &document.media_type, manifest, restore).await?;
             if let Some(lacking) = lacking.filter(|_| source.export.is_some()) {
                 source.missing.note_incomplete(name_of(&key, &[]), &source.provider, &lacking);

@@ -45,6 +45,10 @@ pub(super) const LOST_MANIFESTS: &str = "flotilla.lost-manifests";
 /// only holds what was pulled.
 pub(super) const ABSENT: &str = "flotilla.absent";
 
+/// The annotation of an entry with documents or blocks: the tags that have named the images of each block, in JSON. They are not
+/// in the documents, which earlier releases could not read otherwise.
+pub(super) const BLOCKED_TAGS: &str = "flotilla.blocked-tags";
+
 /// The annotation of a manifest that came from an upstream: `true`, or [`UNKNOWN`].
 pub(super) const FETCHED: &str = "flotilla.fetched";
 

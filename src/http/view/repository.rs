@@ -90,12 +90,7 @@ impl Repository {
 
     /// Whether a block stops a manifest, or one below it.
     pub(crate) fn is_blocked(&self, image: &Digest) -> Read<bool> {
-        for digest in self.images().digests(*image)? {
-            if self.registry.blocked_by(&digest)?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        self.images().has_blocked(*image)
     }
 
     /// Whether a manifest came from an upstream.

@@ -44,6 +44,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/admission/explain", "audit"),
     ("GET", "/api/v1/audit", "audit"),
     ("GET", "/api/v1/blocks/plan", "admin"),
+    ("GET", "/api/v1/blocks/tags", "audit"),
     ("GET", "/api/v1/running", "audit"),
     ("POST", "/api/v1/running/fetch", "admin"),
     ("POST", "/api/v1/running/preview", "admin"),

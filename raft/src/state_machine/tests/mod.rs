@@ -25,6 +25,7 @@ use scenario::{body, check, command, digest};
 #[test]
 fn blocked_manifests_are_kept() {
     check("blocks");
+    check("blocked-platforms");
 }
 
 #[test]

@@ -1,19 +1,22 @@
 //! Applies the documents of an archive. Blocks are only ever widened, because those in force may be newer.
 
-use std::cell::Cell;
-use std::collections::{BTreeSet, HashSet};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest};
 use reqwest::Method;
 
 use super::options::Import;
+use crate::api::blocks::BlockedTags;
 use crate::cli::api::Failure;
-use crate::cli::archive::layout::{Descriptor, Destination};
+use crate::cli::archive::layout::{BLOCKED_TAGS, Descriptor, Destination};
 use crate::cli::archive::store::Archive;
 use crate::cli::block;
-use crate::cli::output::say;
+use crate::cli::output::{complain, counted, say};
 use crate::documents::block::{Block, DIGESTS_MAX};
+use crate::documents::former_tag::FormerTag;
 use crate::documents::{join, parse_stored, split};
 
 impl Import {
@@ -24,14 +27,14 @@ impl Import {
     pub(super) async fn apply_blocks(
         &self,
         archive: &Archive,
-        digest: &Digest,
+        entry: &Descriptor,
         images: &[(Destination, Descriptor)],
     ) -> anyhow::Result<()> {
         let digests: HashSet<_> = images.iter().map(|(_, image)| image.digest).collect();
-        for (_, text) in split(str::from_utf8(&archive.manifest(digest).await?)?) {
+        for (_, text) in split(str::from_utf8(&archive.manifest(&entry.digest).await?)?) {
             let block = Block::parse(&text)?;
             if block.digests.iter().any(|digest| digests.contains(digest)) {
-                let applied = self.apply_block(&block, &text).await;
+                let applied = self.apply_block(&block, &text, entry).await;
                 applied.with_context(|| {
                     format!("nothing was imported, because {} has to be blocked first", block.image)
                 })?;
@@ -44,18 +47,19 @@ impl Import {
     ///
     /// # Errors
     /// They cannot be read or applied.
-    pub(super) async fn apply_documents(&self, archive: &Archive, digest: &Digest) -> anyhow::Result<()> {
+    pub(super) async fn apply_documents(&self, archive: &Archive, entry: &Descriptor) -> anyhow::Result<()> {
         if !self.everything {
             say("The archive also contains users, access rules, policies and settings. Apply them with --everything.");
             return Ok(());
         }
-        let text = archive.manifest(digest).await?;
+        let text = archive.manifest(&entry.digest).await?;
         let documents = parse_stored(str::from_utf8(&text)?).context("cannot read the documents")?;
-        let (blocks, others): (Vec<_>, Vec<_>) =
-            documents.into_iter().partition(|document| document.name.kind() == "block");
+        let (blocks, others): (Vec<_>, Vec<_>) = documents
+            .into_iter()
+            .partition(|document| document.name.kind() == "block" && !Bug::ImportReplacesBlocks.is_planted());
         // First, because the others may take away this user's permission.
         for document in blocks {
-            let applied = self.apply_block(&Block::parse(&document.text)?, &document.text).await;
+            let applied = self.apply_block(&Block::parse(&document.text)?, &document.text, entry).await;
             applied.with_context(|| format!("cannot apply {}", document.name))?;
         }
         if !others.is_empty() {
@@ -69,24 +73,55 @@ impl Import {
 
     /// Creates a block, or adds its digests to the one with its name. If one block cannot stop what both do, it gets
     /// another name.
-    async fn apply_block(&self, block: &Block, text: &str) -> anyhow::Result<()> {
-        if self.merge_block(block, &block.name, text).await? {
-            return Ok(());
+    async fn apply_block(&self, block: &Block, text: &str, entry: &Descriptor) -> anyhow::Result<()> {
+        let mut block = block.clone();
+        if !self.merge_block(&block, text).await? {
+            block.name = format!("restored-{:.16}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex());
+            let is_merged = self.merge_block(&block, &block.text()).await?;
+            ensure!(
+                is_merged,
+                "block/{} blocks something else: apply it under another name, and delete it",
+                block.name
+            );
         }
-        let name = format!("restored-{:.16}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex());
-        let text = block.renamed(&name);
-        let is_merged = self.merge_block(block, &name, &text).await?;
-        ensure!(is_merged, "block/{name} blocks something else: apply it under another name, and delete it");
+        // The images are blocked already, so this must not keep them from being imported.
+        if let Err(error) = self.add_former_tags(&block.name, entry, &Block::parse(text)?.name).await {
+            complain(format_args!(
+                "warning: pods may use tags that have named the blocked {} without a digest: {error:#}",
+                block.image
+            ));
+        }
         Ok(())
     }
 
-    /// Returns whether the block with this name now stops what `block` does. `text` is used if there is none.
-    async fn merge_block(&self, block: &Block, name: &str, text: &str) -> anyhow::Result<bool> {
-        let fits = Cell::new(true);
+    /// Adds the tags that an entry of the archive has for a block, unless the history here has them as well.
+    async fn add_former_tags(&self, name: &str, entry: &Descriptor, exported_name: &str) -> anyhow::Result<()> {
+        let Some(text) = entry.annotations.get(BLOCKED_TAGS) else { return Ok(()) };
+        let mut exported: BTreeMap<String, BTreeSet<FormerTag>> = serde_json::from_str(text)?;
+        let (BlockedTags { mut blocks }, _) = self.node.get("/api/v1/blocks/tags").await?;
+        let tags = &exported.remove(exported_name).unwrap_or_default() - &blocks.remove(name).unwrap_or_default();
+        let left = RefCell::new(Vec::new());
+        let widened = |current: Option<Block>| {
+            let mut block = current.filter(|_| !tags.is_empty())?;
+            left.replace(block.add_former_tags(tags.iter().cloned()));
+            Some(block.text())
+        };
+        block::update(&self.node, name, "?restore=true", &widened).await.map_err(Failure::into_error)?;
+        let left = left.into_inner();
+        let Some(first) = left.first() else { return Ok(()) };
+        bail!(
+            "the block has no room for {}, from {first} on; block them as NAME:TAG@DIGEST",
+            counted(left.len(), "tag")
+        )
+    }
+
+    /// Returns whether the block with its name now stops what `block` does. `text` is used if there is none.
+    async fn merge_block(&self, block: &Block, text: &str) -> anyhow::Result<bool> {
+        let (name, fits) = (&block.name, Cell::new(true));
         let merged = |current: Option<Block>| {
             fits.set(current.as_ref().is_none_or(|current| can_merge(current, block)));
             match current {
-                Some(current) => current.widened(&block.digests).filter(|_| fits.get()),
+                Some(mut current) => (fits.get() && current.widen(block)).then(|| current.text()),
                 None => Some(text.to_owned()),
             }
         };

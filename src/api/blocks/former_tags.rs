@@ -1,0 +1,59 @@
+//! The tags that have named blocked images, for backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use actix_web::{HttpRequest, HttpResponse, get, web};
+use flotilla_raft::RepositoryName;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::places::PlaceSearch;
+use crate::documents::block::{Block, has_registry, one_image};
+use crate::documents::former_tag::FormerTag;
+use crate::documents::images::ImageRules;
+use crate::http::error::{HttpError, blocking_http};
+use crate::http::view::View;
+use crate::node::Node;
+
+/// The most tags of one block in a response. A block has room for fewer.
+const TAGS_MAX: usize = 10_000;
+
+/// The tags that name or have named the images of blocks.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct BlockedTags {
+    /// `REPOSITORY:TAG`, by the name of the block. Only in repositories that the client may pull from.
+    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    pub(crate) blocks: BTreeMap<String, BTreeSet<FormerTag>>,
+}
+
+/// Lists the tags that name or have named a blocked image, and that pods may thus not use without a digest.
+#[utoipa::path(responses((status = 200, body = BlockedTags)))]
+#[get("/api/v1/blocks/tags")]
+pub(in crate::api) async fn blocked_tags(
+    node: web::Data<Node>,
+    request: HttpRequest,
+) -> Result<HttpResponse, HttpError> {
+    let view = View::of(&request)?;
+    let (registry, documents) = (view.everything()?, node.documents.clone());
+    let rules = node.admission.image_rules().await?;
+    let found = blocking_http(move || {
+        let mut found = BlockedTags::default();
+        for block in &documents.blocks(&registry).map_err(|error| HttpError::unavailable(error.to_string()))?.all {
+            let mut tags = PlaceSearch::new(registry.clone(), repository_of(block, &rules)).tags(&block.digests)?;
+            tags.extend(block.former_tags().cloned());
+            let visible = tags.into_iter().filter(|tag| view.sees(&tag.repository));
+            found.blocks.insert(block.name.clone(), visible.take(TAGS_MAX).collect());
+        }
+        Ok::<_, HttpError>(found)
+    });
+    Ok(HttpResponse::Ok().json(found.await?))
+}
+
+/// The repository of this registry that a block names, if any.
+fn repository_of(block: &Block, rules: &ImageRules) -> Option<RepositoryName> {
+    if has_registry(&block.image) {
+        let image = one_image(&block.image).ok()?;
+        return rules.repository_of(&image.registry, &image.repository);
+    }
+    block.image.split([':', '@']).next()?.parse().ok()
+}
