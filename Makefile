@@ -67,13 +67,15 @@ simulate: ## Run clusters in simulated time until a seed fails or you stop it (A
 
 CHAOS := cargo run --release --locked --package chaos-tests --
 
-chaos: tools ## Run all fault tests on the release build. Takes about three hours
+chaos: tools ## Run all fault tests on the release build. Takes about four hours
 # Without --workspace, the program has the features of a release.
 	cargo build --release --locked --bin flotilla
 	tests/tools/build-release 0.11.0 oldest
 	tests/tools/build-release 0.12.0 0.12.0
 	FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla cargo test --workspace --no-default-features --locked --test it release_0_11 -- --ignored
 	$(CHAOS) run --minutes 60
+	$(CHAOS) life --minutes 20 --jobs 3
+	$(CHAOS) life --minutes 10 --nodes 3
 	$(CHAOS) upgrade
 	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/oldest/flotilla $(CHAOS) upgrade
 	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.12.0/flotilla $(CHAOS) upgrade

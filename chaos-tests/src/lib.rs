@@ -18,6 +18,7 @@ pub mod distribution;
 pub mod fixture;
 pub mod history;
 pub mod kubernetes;
+pub mod life;
 pub mod machines;
 pub mod namespaces;
 pub mod nemesis;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use chaos_tests::life::{LifeOptions, life};
 use chaos_tests::scenarios::{self, AdmissionSize, CatchUp, KubernetesChoice};
 use clap::{Parser, Subcommand};
 
@@ -26,6 +27,8 @@ enum Scenario {
         #[arg(long, default_value_t = 60)]
         minutes: u64,
     },
+    /// Generates whole lives of images, with signatures, the cache, pods, blocks, retention and backups: no rule is broken.
+    Life(LifeOptions),
     /// Kills the leader during pushes: they continue within 5 s, and no acknowledged push is lost.
     KillLeader {
         #[arg(long, default_value_t = 20)]
@@ -229,6 +232,7 @@ async fn main() -> ExitCode {
 async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
     match scenario {
         Scenario::Run { minutes } => scenarios::long_run(minutes, seed).await,
+        Scenario::Life(options) => life(&options, seed).await,
         Scenario::KillLeader { times } => scenarios::kill_leader(times, seed).await,
         Scenario::Handover { times } => scenarios::handover(times, seed).await,
         Scenario::Grow => scenarios::grow(seed).await,

@@ -38,6 +38,14 @@ impl Key {
         format!("kind: signer\nname: {name}\nkey: {:?}\n", self.0.public_key_pem())
     }
 
+    /// The signature of a message, in base64.
+    ///
+    /// # Errors
+    /// Signing fails.
+    pub fn signature(&self, message: &[u8]) -> Result<String> {
+        Ok(BASE64_STANDARD.encode(self.0.sign(message)?))
+    }
+
     /// A bundle with a statement about a manifest. It also contains the public key.
     ///
     /// # Errors
@@ -47,8 +55,8 @@ impl Key {
         let statement = json!({"_type": "https://in-toto.io/Statement/v1", "subject": subject, "predicateType": kind, "predicate": predicate});
         let statement = statement.to_string();
         let signature =
-            self.0.sign(format!("DSSEv1 {} {IN_TOTO} {} {statement}", IN_TOTO.len(), statement.len()).as_bytes())?;
-        let signatures = json!([{"sig": BASE64_STANDARD.encode(signature)}]);
+            self.signature(format!("DSSEv1 {} {IN_TOTO} {} {statement}", IN_TOTO.len(), statement.len()).as_bytes())?;
+        let signatures = json!([{"sig": signature}]);
         let envelope =
             json!({"payload": BASE64_STANDARD.encode(statement), "payloadType": IN_TOTO, "signatures": signatures});
         let key = json!({"publicKey": {"rawBytes": BASE64_STANDARD.encode(self.0.public_key_pem())}});

@@ -115,6 +115,13 @@ async fn acknowledged_pushes_survive_a_power_cut() -> anyhow::Result<()> {
     enclosed("crash --times 1").await
 }
 
+/// The seeds are fixed, so that a change only fails for its own faults. `make chaos` tries new ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn images_keep_their_promises_through_their_whole_life() -> anyhow::Result<()> {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    chaos_tests::life::scenarios_and_seeds(&[1, 2, 3, 4, 5, 6]).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_browser_finds_images_and_sees_pushes() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;

@@ -44,10 +44,23 @@ pub struct Node {
 }
 
 impl Node {
-    /// Sets its clock, by the difference to that of this machine in seconds. It takes effect within a second. Needs
+    /// Sets its clock, by the difference to that of this machine in seconds. It takes effect at once. Needs
     /// [`super::Options::clocks`].
     pub fn set_clock(&self, difference_s: i64) -> io::Result<()> {
-        self.clock.as_ref().map_or(Ok(()), |clock| fs::write(clock, format!("{difference_s:+}")))
+        let Some(clock) = &self.clock else { return Ok(()) };
+        // The process may read the file at any moment.
+        let next = clock.with_extension("next-clock");
+        fs::write(&next, format!("{difference_s:+}"))?;
+        fs::rename(next, clock)
+    }
+
+    /// Gives a command the clock of this node.
+    pub fn share_clock(&self, command: &mut Command) {
+        if let Some(clock) = &self.clock {
+            // Only the time of day jumps, as on a real machine.
+            command.env("LD_PRELOAD", fake_time()).env("FAKETIME_TIMESTAMP_FILE", clock);
+            command.env("FAKETIME_NO_CACHE", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
     }
 
     /// Starts the process by the same command line as before; it must not be running.
@@ -68,14 +81,10 @@ impl Node {
         if let Some(group) = self.group {
             command.gid(group);
         }
-        if let Some(clock) = &self.clock {
-            if !clock.exists() {
-                self.set_clock(0)?;
-            }
-            // Only the time of day jumps, as on a real machine.
-            command.env("LD_PRELOAD", fake_time()).env("FAKETIME_TIMESTAMP_FILE", clock);
-            command.env("FAKETIME_CACHE_DURATION", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        if self.clock.as_ref().is_some_and(|clock| !clock.exists()) {
+            self.set_clock(0)?;
         }
+        self.share_clock(&mut command);
         let child =
             process::spawn(command).with_context(|| format!("{} {}", program.display(), self.arguments.join(" ")))?;
         *lock(&self.child) = Some(child);

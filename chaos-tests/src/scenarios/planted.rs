@@ -7,8 +7,11 @@ use tokio::process::Command;
 
 use crate::cluster::binary;
 
+/// Generated sequences, without the kept ones. The search ends at the first failure.
+const LIFE: &[&str] = &["life", "--minutes", "15", "--jobs", "3", "--shrink-seconds", "0"];
+
 /// Each bug, the scenario that finds it, and what that must complain about: one of these.
-const BUGS: [(&str, &[&str], &[&str]); 7] = [
+const BUGS: [(&str, &[&str], &[&str]); 12] = [
     ("AcknowledgeBeforeSync", &["crash", "--times", "3"], &["the end of the log is missing"]),
     ("ReadWithoutBarrier", &["run", "--minutes", "3"], &["stale read"]),
     ("ServeUnverified", &["damage"], &["wrong bytes"]),
@@ -16,6 +19,11 @@ const BUGS: [(&str, &[&str], &[&str]); 7] = [
     ("CollectWithoutGrace", &["garbage"], &["too few nodes can be reached"]),
     ("SkipRow", &["catch-up"], &["internal error", "tags, ", "the state of this node is wrong"]),
     ("ApplyDifferently", &["upgrade"], &["the state of this node is wrong", "the nodes have different states"]),
+    ("CountOrphansAsReleases", LIFE, &["after `retain`: what is protected"]),
+    ("ImportPartialAsWhole", LIFE, &["a backup must restore everything"]),
+    ("SkipConfigOfSignature", LIFE, &["all or a part of", "a backup must restore everything"]),
+    ("IgnoreTagBeforeDigest", LIFE, &["without any of [Sig, Bundle]"]),
+    ("ImportReplacesBlocks", LIFE, &["blocked manifests: "]),
 ];
 
 /// `program` was built with `--features planted-bugs`.

@@ -1,0 +1,211 @@
+//! What the test knows: what it has done, and what it has seen the registry hold.
+//!
+//! The model does not predict the next state, because the manual leaves room: a cache may fetch more, and a rule may keep
+//! more. It records the facts from which the rules derive what must stay and what must be gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::documents::{Clause, Documents, Hours, KEEP};
+use super::inventory::{Inventory, Place};
+use super::names::{Blob, Layout, Manifest, Reference, Repository, Tag};
+
+#[derive(Clone, Debug)]
+pub(super) struct Model {
+    pub(super) now: Hours,
+    pub(super) held: Inventory,
+    pub(super) documents: Documents,
+    pub(super) upstream: Upstream,
+    pub(super) pods: Vec<Pod>,
+    /// All that each tag has ever named, here or at the upstream.
+    pub(super) named: BTreeSet<(Repository, Tag, Manifest)>,
+    /// The tags that named a manifest while it was blocked, or within `history` before.
+    pub(super) barred: BTreeSet<(Repository, Tag, Manifest)>,
+    pub(super) past: Past,
+}
+
+/// When things last happened in this registry. A backup has none of it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Past {
+    /// Changed rules start their times again.
+    pub(super) rules_changed: Hours,
+    /// Pulls are recorded since then at the latest.
+    pub(super) first_retention: Option<Hours>,
+    pub(super) moved: BTreeMap<(Repository, Tag), Hours>,
+    /// The versions of each tag, the oldest first.
+    pub(super) versions: BTreeMap<(Repository, Tag), Vec<Version>>,
+    pub(super) arrived: BTreeMap<Place, Hours>,
+    pub(super) tagged: BTreeMap<Place, Hours>,
+    /// When anything last kept a manifest from the next stage of its deletion.
+    pub(super) needed: BTreeMap<Place, Hours>,
+    pub(super) blob_needed: BTreeMap<(Repository, Blob), Hours>,
+    pub(super) pulled: BTreeMap<Place, Hours>,
+    /// Also pulls that were refused, which may or may not count.
+    pub(super) requested: BTreeMap<Place, Hours>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Version {
+    pub(super) manifest: Manifest,
+    pub(super) revision: u64,
+    pub(super) since: Hours,
+    pub(super) until: Hours,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Upstream {
+    pub(super) is_off: bool,
+    pub(super) tags: BTreeMap<(Repository, Tag), Manifest>,
+    pub(super) manifests: BTreeSet<Place>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pod {
+    /// The image as it was written.
+    pub(super) name: Reference,
+    /// The image after the webhooks.
+    pub(super) spec: Reference,
+    /// Nothing if the pull failed.
+    pub(super) runs: Option<Manifest>,
+}
+
+impl Upstream {
+    /// What it would answer now.
+    pub(super) fn resolve(&self, name: Reference) -> Option<Manifest> {
+        let manifest = name.manifest.or_else(|| self.tags.get(&(name.repository, name.tag?)).copied())?;
+        self.serves((name.repository, manifest)).then_some(manifest)
+    }
+
+    pub(super) fn serves(&self, place: Place) -> bool {
+        !self.is_off && self.manifests.contains(&place)
+    }
+
+    /// Whether a client that looks for the attachments of an image finds this one.
+    pub(super) fn offers(&self, (repository, attachment): Place) -> bool {
+        let is_in_fallback = attachment.layout == Some(Layout::Bundle)
+            && self.serves((repository, attachment.attachment(Layout::Fallback)));
+        self.serves((repository, attachment))
+            && (!attachment.is_referrer() || repository == Repository::Hub || is_in_fallback)
+    }
+}
+
+impl Model {
+    pub(super) fn new() -> Self {
+        Self {
+            now: 0,
+            held: Inventory::default(),
+            documents: Documents::NONE,
+            upstream: Upstream::default(),
+            pods: Vec::new(),
+            named: BTreeSet::new(),
+            barred: BTreeSet::new(),
+            past: Past::default(),
+        }
+    }
+
+    /// Records what the registry holds now.
+    pub(super) fn observe(&mut self, held: Inventory) {
+        let (now, past, blocked) = (self.now, &mut self.past, held.blocked());
+        for (&(repository, tag), tagged) in &held.tags {
+            let (manifest, revision) = (tagged.manifest, tagged.revision);
+            let versions = past.versions.entry((repository, tag)).or_default();
+            match versions.last_mut().filter(|last| last.revision == revision) {
+                Some(last) => last.until = now,
+                None => versions.push(Version { manifest, revision, since: now, until: now }),
+            }
+            if self.held.tags.get(&(repository, tag)) != Some(tagged) {
+                past.moved.insert((repository, tag), now);
+            }
+            past.tagged.insert((repository, manifest), now);
+            self.named.insert((repository, tag, manifest));
+        }
+        for &place @ (repository, manifest) in held.manifests.union(&held.former) {
+            let has_moved = held.manifests.contains(&place) != self.held.manifests.contains(&place);
+            if has_moved && held.manifests.contains(&place) {
+                past.arrived.insert(place, now);
+            }
+            let has_subject =
+                manifest.is_referrer() && manifest.subject().is_some_and(|image| held.keeps((repository, image)));
+            if has_moved
+                || has_subject
+                || held.is_tagged(place)
+                || held.is_listed(place)
+                || !manifest.tree().is_disjoint(&blocked)
+            {
+                past.needed.insert(place, now);
+            }
+            past.blob_needed.extend(manifest.blobs().into_iter().map(|blob| ((repository, blob), now)));
+        }
+        self.held = held;
+        self.bar();
+    }
+
+    /// Whether something happened less than `limit` ago.
+    pub(super) fn is_within(&self, time: Option<&Hours>, limit: Hours) -> bool {
+        time.is_some_and(|time| self.now - time < limit)
+    }
+
+    /// The manifests that pods run or name.
+    pub(super) fn running(&self) -> BTreeSet<Place> {
+        let of = |pod: &Pod| {
+            let repository = pod.spec.repository;
+            [pod.runs, self.held.resolve(pod.spec)].into_iter().flatten().map(move |manifest| (repository, manifest))
+        };
+        self.pods.iter().flat_map(of).collect()
+    }
+
+    /// Whether `keep_pulled` keeps a manifest, by one of the records of pulls.
+    pub(super) fn was_pulled(&self, record: &BTreeMap<Place, Hours>, place: Place) -> bool {
+        self.documents.has(Clause::Pulled)
+            && self.held.tree(place).into_iter().any(|part| self.is_within(record.get(&(place.0, part)), KEEP))
+    }
+
+    /// Whether a tag is immutable, or the retention rule keeps it for its name, its age or its rank.
+    pub(super) fn rule_keeps(&self, repository: Repository, tag: Tag) -> bool {
+        let documents = &self.documents;
+        let newest = documents.retention.as_ref().map_or(usize::MAX, |rule| rule.newest);
+        let is_recent = self.is_within(self.past.moved.get(&(repository, tag)), KEEP);
+        documents.is_immutable(tag)
+            || self.held.releases(repository).into_iter().take(newest).any(|one| one == tag)
+            || (documents.has(Clause::V1) && tag == Tag::Release("v1"))
+            || (is_recent && (documents.has(Clause::For) || documents.has(Clause::Pulled)))
+    }
+
+    /// The versions of a tag that its history still has.
+    pub(super) fn history(&self, repository: Repository, tag: Tag) -> impl Iterator<Item = Manifest> {
+        let versions = self.past.versions.get(&(repository, tag)).into_iter().flatten();
+        let recent = versions.filter(|version| self.is_within(Some(&version.until), self.documents.history()));
+        recent.map(|version| version.manifest).filter(move |manifest| self.held.keeps((repository, *manifest)))
+    }
+
+    /// All manifests that a name stands for, or ever stood for, with those inside them.
+    pub(super) fn ever_named(&self, name: Reference) -> BTreeSet<Manifest> {
+        let versions =
+            self.named.iter().filter(|(repository, tag, _)| *repository == name.repository && Some(*tag) == name.tag);
+        versions.map(|(_, _, manifest)| *manifest).chain(name.manifest).flat_map(Manifest::tree).collect()
+    }
+
+    /// A manifest and those that the registry can find inside it, by its own indexes or those of the upstream.
+    pub(super) fn known_tree(&self, (repository, manifest): Place) -> BTreeSet<Manifest> {
+        manifest.tree_through(&|index| {
+            self.held.manifests.contains(&(repository, index)) || self.upstream.serves((repository, index))
+        })
+    }
+
+    /// Updates the tags under which machines may have blocked manifests. Unlike history, they survive a restore.
+    fn bar(&mut self) {
+        let blocked = self.held.blocked();
+        let mut barred = std::mem::take(&mut self.barred);
+        barred.retain(|(_, _, manifest)| blocked.contains(manifest));
+        for &(repository, tag, _) in &self.named {
+            let parts = self.history(repository, tag).flat_map(|version| self.held.tree((repository, version)));
+            barred.extend(parts.filter(|part| blocked.contains(part)).map(|part| (repository, tag, part)));
+        }
+        self.barred = barred;
+    }
+
+    /// Whether a block may have any effect on a name.
+    pub(super) fn may_be_blocked(&self, name: Reference) -> bool {
+        let by_tag = Reference { manifest: None, ..name };
+        self.held.blocks.contains_key(&by_tag.in_block()) || !self.ever_named(name).is_disjoint(&self.held.blocked())
+    }
+}

@@ -1,0 +1,5 @@
+//! The rules that need requests of their own: they ask the registry, try what it has said, and compare.
+
+pub(super) mod blocked;
+pub(super) mod forecasts;
+pub(super) mod served;

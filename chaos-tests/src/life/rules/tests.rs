@@ -1,0 +1,83 @@
+//! Each rule must reject a state that breaks it.
+
+use super::*;
+use crate::life::documents::{Policy, Retention};
+use crate::life::inventory::{Inventory, Tagged};
+use crate::life::names::Reference;
+use crate::life::world::Review;
+
+fn name(text: &str) -> Reference {
+    text.parse().expect("a name")
+}
+
+/// A registry with these whole images, pushed in this order.
+fn holding(names: &[&str]) -> Inventory {
+    let mut held = Inventory::default();
+    for (revision, Reference { repository, tag, manifest }) in (0..).zip(names.iter().copied().map(name)) {
+        let manifest = manifest.expect("a manifest");
+        let tag = tag.or(manifest.own_tag());
+        held.tags.extend(tag.map(|tag| ((repository, tag), Tagged { pushed: None, revision, manifest })));
+        for part in manifest.tree() {
+            held.manifests.insert((repository, part));
+            held.blobs.extend(part.blobs().into_iter().map(|blob| (repository, blob)));
+        }
+    }
+    held
+}
+
+/// A model under `keep_newest: 1`, long after these images were pushed.
+fn model(names: &[&str]) -> Model {
+    let mut model = Model::new();
+    model.documents.retention = Some(Retention { newest: 1, clauses: Vec::new() });
+    model.observe(holding(names));
+    model.now = 240;
+    model.observe(holding(names));
+    model
+}
+
+/// The rule that is broken if an operation leaves these images.
+fn broken(before: &Model, operation: &str, left: &[&str]) -> Option<Rule> {
+    let mut after = before.clone();
+    after.observe(holding(left));
+    let error = check(before, &operation.parse().expect("an operation"), &after).err()?;
+    Some(*error.downcast_ref().expect("a rule"))
+}
+
+#[test]
+fn retention_must_delete_the_older_tag_and_only_that() {
+    let both = ["team/app:v1@amd1", "team/app:v2@amd2"];
+    assert_eq!(broken(&model(&both), "retain", &["team/app@amd1", "team/app:v2@amd2"]), None);
+    assert_eq!(broken(&model(&both), "retain", &["team/app@amd1", "team/app@amd2"]), Some(Rule::Protected));
+    assert_eq!(broken(&model(&both), "retain", &both), Some(Rule::Deleted));
+}
+
+#[test]
+fn collection_must_keep_the_signature_of_a_tagged_image_and_delete_an_untagged_one() {
+    let all = ["team/app:v1@nested1", "team/app@arm1.bundle", "team/app@amd2"];
+    let mut before = model(&all);
+    before.held.blobs = holding(&all[..2]).blobs;
+    assert_eq!(broken(&before, "gc", &all[..2]), None);
+    assert_eq!(broken(&before, "gc", &all[..1]), Some(Rule::Protected));
+    assert_eq!(broken(&before, "gc", &all), Some(Rule::Deleted));
+}
+
+#[test]
+fn a_blocked_platform_must_not_be_served_admitted_or_forgotten() {
+    let mut model = model(&["team/app:v1@nested1"]);
+    let (tag, platform) = (name("team/app:v1"), name("team/app@arm1"));
+    model.held.blocks.insert(platform.in_block(), platform.manifest.into_iter().collect());
+    assert!(blocked::check_served(&model, platform, platform.manifest.as_slice()).is_err());
+    assert!(blocked::check_review(&model, tag, &Review { spec: name("team/app:v1@nested1"), refusal: None }).is_err());
+    assert_eq!(broken(&model, "import", &["team/app:v1@nested1"]), Some(Rule::Blocked));
+    assert_eq!(broken(&model, "unblock team/app@arm1", &["team/app:v1@nested1"]), None);
+}
+
+#[test]
+fn exactly_the_signed_image_must_be_admitted() {
+    let mut model = model(&["team/app@multi1", "team/app@multi1.sig", "team/app@amd2"]);
+    (model.documents.has_signer, model.documents.policy) = (true, Policy::Signed);
+    for (spec, is_signed) in [(name("team/app@amd1"), true), (name("team/app@amd2"), false)] {
+        assert_eq!(admitted::check(&model, spec, &Review { spec, refusal: None }).is_ok(), is_signed);
+        assert_eq!(admitted::check(&model, spec, &Review { spec, refusal: Some(String::new()) }).is_ok(), !is_signed);
+    }
+}

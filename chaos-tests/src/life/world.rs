@@ -1,0 +1,260 @@
+//! The real things: a cluster, its upstream and its Kubernetes, and how clients, operators and the API server talk to it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde::de::DeserializeOwned;
+use tempfile::TempDir;
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::model::{Pod, Upstream};
+use super::names::{Architecture, Manifest, Reference, Repository, Tag};
+use super::stand_ins::{Served, StandIn};
+use crate::client::{Client, Reply, Way};
+use crate::cluster::{Cluster, Options, binary};
+use crate::image::sha256;
+use crate::webhooks::{ApiServer, Hook, pod};
+
+/// The shortest `fresh_for` that the settings accept, and a little more. Nodes measure it with a clock that cannot be set.
+const FRESH_FOR: Duration = Duration::from_millis(1100);
+
+const COMMAND_LIMIT: Duration = Duration::from_secs(90);
+
+pub(super) struct World {
+    pub(super) registry: Registry,
+    pub(super) upstream: StandIn<Served>,
+    kubernetes: StandIn<Vec<Pod>>,
+    folder: TempDir,
+    nodes: usize,
+    /// How far the clocks of the nodes are ahead.
+    ahead: Duration,
+    /// How many requests the upstream had when that number was last seen to grow, and when that was.
+    asked: (u64, Option<Instant>),
+    /// Until then, nodes may rely on answers of the upstream that no longer hold.
+    outdated_until: Option<Instant>,
+}
+
+/// One cluster.
+pub(super) struct Registry {
+    pub(super) cluster: Cluster,
+    pub(super) client: Client,
+    webhooks: ApiServer,
+    commands: AtomicUsize,
+}
+
+/// How a command ended.
+#[derive(Debug)]
+pub(super) struct Ended {
+    pub(super) status: Option<i32>,
+    pub(super) out: String,
+    pub(super) err: String,
+}
+
+/// What both webhooks made of a pod.
+#[derive(Debug)]
+pub(super) struct Review {
+    /// The image after `mutate`.
+    pub(super) spec: Reference,
+    pub(super) refusal: Option<String>,
+}
+
+/// How far a pull got.
+#[derive(Debug, Default)]
+pub(super) struct Pull {
+    /// The manifests that were served, from the outermost one on.
+    pub(super) served: Vec<Manifest>,
+    pub(super) failure: Option<String>,
+}
+
+impl World {
+    pub(super) async fn start(nodes: usize) -> Result<Self> {
+        let (upstream, kubernetes) = (StandIn::upstream().await?, StandIn::kubernetes().await?);
+        let folder = tempfile::Builder::new().prefix("flotilla-life-").tempdir()?;
+        let kubeconfig = folder.path().join("kubeconfig");
+        fs::write(&kubeconfig, kubernetes.kubeconfig().to_string())?;
+        let registry = Registry::start(nodes, kubeconfig).await?;
+        Ok(Self {
+            registry,
+            upstream,
+            kubernetes,
+            folder,
+            nodes,
+            ahead: Duration::ZERO,
+            asked: (0, None),
+            outdated_until: None,
+        })
+    }
+
+    /// Starts an empty registry beside the first.
+    pub(super) async fn another_registry(&self) -> Result<Registry> {
+        let registry = Registry::start(self.nodes, self.folder.path().join("kubeconfig")).await?;
+        registry.set_clocks(self.ahead)?;
+        Ok(registry)
+    }
+
+    /// Lets time pass, at once.
+    pub(super) async fn pass(&mut self, time: Duration) -> Result<()> {
+        // A pull is recorded with the time of the next report, which must not be days later.
+        self.registry.plan_retention().await?;
+        self.ahead += time;
+        self.registry.set_clocks(self.ahead)
+    }
+
+    /// Where the backups of the current registry are. An archive belongs to one cluster.
+    pub(super) fn archive(&self) -> String {
+        self.folder.path().join(self.registry.cluster.folder().file_name().unwrap_or_default()).display().to_string()
+    }
+
+    pub(super) fn set_upstream(&mut self, upstream: &Upstream) {
+        self.upstream.state.lock().upstream = upstream.clone();
+        self.outdate_answers();
+    }
+
+    pub(super) async fn set_pods(&self, pods: &[Pod]) -> Result<()> {
+        *self.kubernetes.state.lock() = pods.to_vec();
+        self.registry.plan_retention().await
+    }
+
+    /// Notes whether the upstream has been asked since the last call.
+    pub(super) fn note_requests(&mut self) {
+        let requests = self.upstream.state.lock().requests;
+        if requests != self.asked.0 {
+            self.asked = (requests, Some(Instant::now()));
+        }
+    }
+
+    /// Says that what nodes remember of their requests to the upstream no longer holds.
+    pub(super) fn outdate_answers(&mut self) {
+        self.note_requests();
+        self.outdated_until = self.asked.1.map(|asked| asked + FRESH_FOR);
+    }
+
+    /// Waits until all outdated answers have expired. Asking again until the result is right would hide faults that only the
+    /// first request shows.
+    pub(super) async fn expire_answers(&self) {
+        if let Some(expiry) = self.outdated_until {
+            sleep_until(expiry).await;
+        }
+    }
+}
+
+impl Registry {
+    async fn start(nodes: usize, kubeconfig: PathBuf) -> Result<Self> {
+        let options = Options::with_args(["--kubeconfig", &kubeconfig.display().to_string()]);
+        let cluster = Cluster::start(Options { nodes, webhooks: true, clocks: true, ..options }).await?;
+        Ok(Self { client: cluster.client(), webhooks: cluster.api_server()?, cluster, commands: AtomicUsize::new(0) })
+    }
+
+    fn set_clocks(&self, ahead: Duration) -> Result<()> {
+        let ahead_s = ahead.as_secs().try_into()?;
+        Ok(self.cluster.nodes().iter().try_for_each(|node| node.set_clock(ahead_s))?)
+    }
+
+    /// Asks every node for the plan, for which it lists the pods and reports its pulls. It would otherwise use its last list for
+    /// ten seconds, and report once a minute.
+    pub(super) async fn plan_retention(&self) -> Result<()> {
+        for node in self.cluster.nodes() {
+            self.cluster.client_of(node).get("/api/v1/retention/plan").await?.expect(&[200])?;
+        }
+        Ok(())
+    }
+
+    /// Runs `flotilla` against the next node.
+    pub(super) async fn command(&self, arguments: &[&str], input: &str) -> Result<Ended> {
+        let nodes = self.cluster.nodes();
+        let node = &nodes[self.commands.fetch_add(1, Ordering::Relaxed) % nodes.len()];
+        let mut command = Command::new(binary()?);
+        node.share_clock(command.as_std_mut());
+        command.args(arguments).env("FLOTILLA_URL", &node.url).env("FLOTILLA_SECRET_FILE", self.cluster.secret_file());
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+        child.stdin.take().context("standard input")?.write_all(input.as_bytes()).await?;
+        let output = timeout(COMMAND_LIMIT, child.wait_with_output()).await;
+        let output = output.with_context(|| format!("flotilla {arguments:?} does not end"))??;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Ok(Ended { status: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) })
+    }
+
+    /// Runs a command that must succeed.
+    pub(super) async fn run(&self, arguments: &[&str], input: &str) -> Result<Ended> {
+        let ended = self.command(arguments, input).await?;
+        ensure!(ended.status == Some(0), "flotilla {} failed: {ended:?}", arguments.join(" "));
+        Ok(ended)
+    }
+
+    /// Runs a command with `--json`, whatever its exit status.
+    pub(super) async fn ask<T: DeserializeOwned>(&self, arguments: &[&str]) -> Result<T> {
+        let ended = self.command(&[arguments, &["--json"]].concat(), "").await?;
+        serde_json::from_str(&ended.out).with_context(|| format!("flotilla {}: {ended:?}", arguments.join(" ")))
+    }
+
+    /// Pushes a manifest with all that it names. Returns the response to the last request.
+    pub(super) async fn push(&self, repository: Repository, tag: Option<Tag>, manifest: Manifest) -> Result<Reply> {
+        let name = repository.to_string();
+        for child in manifest.children() {
+            Box::pin(self.push(repository, None, child)).await?.expect(&[201])?;
+        }
+        for blob in manifest.blobs() {
+            self.client.push_blob(&name, &blob.piece().bytes, Way::Post).await?;
+        }
+        let (reference, piece) = (tag.map_or(manifest.digest().to_owned(), Tag::text), manifest.piece());
+        Ok(self.client.put_manifest(&name, &reference, piece.media_type, piece.bytes.clone()).await?)
+    }
+
+    /// The manifest that is served under a name, or else the response.
+    pub(super) async fn manifest(&self, name: Reference) -> Result<Result<Manifest, String>> {
+        let reply = self.client.manifest(&name.repository.to_string(), &name.in_request()).await?;
+        if reply.status != 200 {
+            return Ok(Err(format!("{name:?}: {} {}", reply.status, reply.text())));
+        }
+        let served = Manifest::with_digest(&sha256(&reply.body))?;
+        ensure!(name.manifest.is_none_or(|wanted| wanted == served), "{name:?} is answered with {served:?}");
+        Ok(Ok(served))
+    }
+
+    /// Pulls as a machine does.
+    pub(super) async fn pull(&self, name: Reference, architecture: Architecture) -> Result<Pull> {
+        let (repository, mut served, mut next) = (name.repository, Vec::new(), name);
+        let image = loop {
+            let manifest = match self.manifest(next).await? {
+                Ok(manifest) => manifest,
+                Err(failure) => return Ok(Pull { served, failure: Some(failure) }),
+            };
+            served.push(manifest);
+            match manifest.path(architecture).get(1) {
+                Some(child) => next = Reference::by_digest(repository, *child),
+                None => break manifest,
+            }
+        };
+        for blob in image.blobs() {
+            if let Err(error) = self.client.pull_blob(&repository.to_string(), &blob.piece().digest).await {
+                return Ok(Pull { served, failure: Some(format!("{blob:?}: {error}")) });
+            }
+        }
+        Ok(Pull { served, failure: None })
+    }
+
+    /// Calls both webhooks as the API server does.
+    pub(super) async fn review(&self, name: Reference) -> Result<Review> {
+        let mutated = self.webhooks.call(Hook::Mutate, &pod("prod", &[&name.in_pod()])).await?;
+        let mut spec = name;
+        if let Some(pinned) = mutated.patch.as_ref().and_then(|patch| patch[0]["value"].as_str()) {
+            let (_, digest) = pinned.split_once('@').context("an image is replaced without a digest")?;
+            spec.manifest = Some(Manifest::with_digest(digest)?);
+            ensure!(pinned == spec.in_pod(), "{name:?} is replaced with {pinned}");
+        }
+        Ok(Review { spec, refusal: self.validate(spec).await? })
+    }
+
+    /// Why `validate` denies a pod, if it does.
+    pub(super) async fn validate(&self, name: Reference) -> Result<Option<String>> {
+        let verdict = self.webhooks.call(Hook::Validate, &pod("prod", &[&name.in_pod()])).await?;
+        Ok((!verdict.allowed).then_some(verdict.message))
+    }
+}
