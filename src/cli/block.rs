@@ -13,7 +13,7 @@ use super::confirm;
 use super::documents::{change, show_changes, texts};
 use super::output::{complain, counted, say};
 use crate::api::audit::AuditRecords;
-use crate::api::blocks::{BlockPlan, BlockedPlace, PlannedVersion};
+use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
 use crate::audit::AuditRecord;
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
 use crate::documents::image_reference::{lone_digest, without_scheme};
@@ -216,7 +216,8 @@ impl BlockCommand {
         say(format_args!("{}: {}", plan.image, counted(plan.digests.len(), "manifest")));
         let platform = |digest: &Digest| plan.platforms.get(digest).map_or(String::new(), |name| format!(" ({name})"));
         for BlockedPlace { repository, digest, tags } in &plan.places {
-            let names = if tags.is_empty() { String::new() } else { format!(":{}", tags.join(", ")) };
+            let more = if tags.len() == NAMES_MAX { ", …" } else { "" };
+            let names = if tags.is_empty() { String::new() } else { format!(":{}{more}", tags.join(", ")) };
             let how = if plan.digests.contains(digest) { "" } else { " (an index that lists a blocked manifest)" };
             say(format_args!("  {:.19}…  {repository}{names}{}{how}", digest.to_string(), platform(digest)));
         }

@@ -68,6 +68,25 @@ fn a_tag_that_has_named_a_blocked_image_is_pinned_or_denied() -> Result<()> {
 }
 
 #[test]
+fn an_import_into_another_repository_pins_the_former_tags_there() -> Result<()> {
+    on_named(async |cluster, client| {
+        let (bad, _) = push_small(cluster, "app", "v1").await?;
+        client.push("app", "stable", &bad, Way::Put).await?;
+        let (fix, _) = push_small(cluster, "app", "stable").await?;
+        block(cluster, "app:v1").await?;
+        ensure!(!succeeds(cluster, &["get", "block"]).await?.contains("former_tags"), "0.13 could not read it");
+        let folder = tempfile::tempdir()?;
+        let archive = folder.path().to_str().context("a path")?;
+        succeeds(cluster, &["export", archive]).await?;
+        succeeds(cluster, &["import", "--into", "copy", archive]).await?;
+        ensure!(
+            admit(cluster, "reg.example/copy:stable").await? == Ok(format!("reg.example/copy:stable@{}", fix.digest))
+        );
+        Ok(())
+    })
+}
+
+#[test]
 fn only_a_client_that_pushes_is_told_that_a_blocked_tag_does_not_exist() -> Result<()> {
     on_named(async |cluster, client| {
         let (bad, _) = push_small(cluster, "app", "v1").await?;

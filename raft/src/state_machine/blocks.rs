@@ -8,7 +8,7 @@ use super::{State, keys};
 use crate::answer::Refusal;
 use crate::level;
 use crate::names::{DocumentName, RepositoryName};
-use crate::records::{FormerManifest, ManifestRecord};
+use crate::records::{FormerManifest, ManifestRecord, Parents};
 
 /// How many blocked digests one scan reads.
 const PAGE: usize = 500;
@@ -65,7 +65,8 @@ pub(super) fn refusal_below(
     Ok(None)
 }
 
-/// The refusal to delete a repository, if it holds a blocked manifest or keeps one for history.
+/// The refusal to delete a repository, if it holds a blocked manifest or keeps one for history. From
+/// [`level::FORMER_TAGS`] on, also if one of its indexes only lists it.
 pub(super) fn refusal_in(state: &State<'_>, repository: &RepositoryName) -> Result<Option<Refusal>, StorageError> {
     let (prefix, mut after) = (keys::all_blocked(), None::<Vec<u8>>);
     loop {
@@ -74,6 +75,7 @@ pub(super) fn refusal_in(state: &State<'_>, repository: &RepositoryName) -> Resu
             let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a blocked digest".into() })?;
             if state.exists(&keys::manifest(repository, &digest))?
                 || state.exists(&keys::former(repository, &digest))?
+                || (state.level()? >= level::FORMER_TAGS && is_listed(state, repository, &digest)?)
             {
                 return refusal(state, &digest);
             }
@@ -83,6 +85,11 @@ pub(super) fn refusal_in(state: &State<'_>, repository: &RepositoryName) -> Resu
             return Ok(None);
         }
     }
+}
+
+fn is_listed(state: &State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+    let parents: Parents = state.get(&keys::child(repository, digest))?.unwrap_or_default();
+    Ok(parents.present > 0 || parents.former > 0)
 }
 
 fn of(state: &State<'_>, digest: &Digest) -> Result<Vec<DocumentName>, StorageError> {

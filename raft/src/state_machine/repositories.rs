@@ -46,7 +46,7 @@ fn remove_some(state: &mut State<'_>, repository: &RepositoryName) -> Result<Res
             return Ok(Ok(()));
         }
         // It may have been blocked since the deletion began.
-        if let Some(refusal) = blocks::refusal(state, &digest)? {
+        if let Some(refusal) = blocks::refusal_below(state, repository, &digest)? {
             return Ok(Err(refusal));
         }
         if let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, &digest))? {
@@ -54,7 +54,7 @@ fn remove_some(state: &mut State<'_>, repository: &RepositoryName) -> Result<Res
         }
     }
     for digest in some(state, &keys::formers(repository))? {
-        if let Some(refusal) = blocks::refusal(state, &digest)? {
+        if let Some(refusal) = blocks::refusal_below(state, repository, &digest)? {
             return Ok(Err(refusal));
         }
         if state.is_full() || !history::forget_pairs(state, repository, &digest)? {

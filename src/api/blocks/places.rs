@@ -15,7 +15,7 @@ const PAGE: usize = 1000;
 
 /// The most places in a plan, and the most tags and indexes of one manifest among them.
 const PLACES_MAX: usize = 1000;
-const NAMES_MAX: usize = 20;
+pub(crate) const NAMES_MAX: usize = 20;
 
 /// A manifest in a repository that a block would stop.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

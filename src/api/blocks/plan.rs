@@ -46,13 +46,19 @@ pub(crate) struct BlockPlan {
     #[serde(default)]
     pub(crate) pods: Vec<String>,
     /// Why new pods may start on machines that have the image; null if the webhooks deny them.
-    #[serde(default)]
+    #[serde(default = "of_earlier_release")]
+    #[schema(default = json!(null))]
     pub(crate) pods_not_stopped: Option<String>,
     /// What a block cannot stop.
     pub(crate) gaps: Vec<String>,
     /// What else the block leads to.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
+}
+
+/// Releases before 0.14 do not say whether pods are stopped.
+fn of_earlier_release() -> Option<String> {
+    Some("this node runs an earlier release, which admits tags that have moved or were deleted".to_owned())
 }
 
 impl BlockPlan {

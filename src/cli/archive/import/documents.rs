@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
+use flotilla_raft::rules::glob;
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest};
 use reqwest::Method;
@@ -36,7 +37,10 @@ impl Import {
             if block.digests.iter().any(|digest| digests.contains(digest)) {
                 let applied = self.apply_block(&block, &text, entry).await;
                 applied.with_context(|| {
-                    format!("nothing was imported, because {} has to be blocked first", block.image)
+                    format!(
+                        "nothing was imported, because {} has to be blocked first, by an administrator",
+                        block.image
+                    )
                 })?;
             }
         }
@@ -98,8 +102,17 @@ impl Import {
     async fn add_former_tags(&self, name: &str, entry: &Descriptor, exported_name: &str) -> anyhow::Result<()> {
         let Some(text) = entry.annotations.get(BLOCKED_TAGS) else { return Ok(()) };
         let mut exported: BTreeMap<String, BTreeSet<FormerTag>> = serde_json::from_str(text)?;
-        let (BlockedTags { mut blocks }, _) = self.node.get("/api/v1/blocks/tags").await?;
-        let tags = &exported.remove(exported_name).unwrap_or_default() - &blocks.remove(name).unwrap_or_default();
+        let wanted = glob(&self.repository)?;
+        let moved = |tag: FormerTag| FormerTag { repository: self.into.clone().unwrap_or(tag.repository), ..tag };
+        let tags = exported.remove(exported_name).into_iter().flatten().map(moved);
+        let tags: BTreeSet<FormerTag> = tags.filter(|tag| wanted.is_match(tag.repository.as_str())).collect();
+        if tags.is_empty() {
+            return Ok(());
+        }
+        let known = self.node.get("/api/v1/blocks/tags").await;
+        let (BlockedTags { mut blocks }, _) =
+            known.context("if the registry runs a release before 0.14, upgrade it and import again")?;
+        let tags = &tags - &blocks.remove(name).unwrap_or_default();
         let left = RefCell::new(Vec::new());
         let widened = |current: Option<Block>| {
             let mut block = current.filter(|_| !tags.is_empty())?;
