@@ -135,6 +135,10 @@ impl Model {
             }
             past.blob_needed.extend(manifest.blobs().into_iter().map(|blob| ((repository, blob), now)));
         }
+        // A manifest that was evicted or forgotten comes back without its tags.
+        for (&(repository, _), versions) in &mut past.versions {
+            versions.retain(|version| held.keeps((repository, version.manifest)));
+        }
         self.held = held;
         self.bar();
     }

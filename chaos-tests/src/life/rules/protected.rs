@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use crate::life::documents::GRACE;
 use crate::life::inventory::Place;
-use crate::life::model::Model;
+use crate::life::model::{Model, Pod};
 use crate::life::names::{Manifest, Reference, Repository, Tag};
 use crate::life::operation::Operation;
 
@@ -67,12 +67,14 @@ fn may_delete(
 ) -> bool {
     let place = (repository, manifest);
     let is_named = before.pods.iter().any(|pod| pod.spec == Reference::by_tag(repository, tag));
+    // A pod that only names another tag of the image does not need this one.
+    let has_digest = |pod: &Pod| pod.spec.repository == repository && pod.runs.or(pod.spec.manifest) == Some(manifest);
     let is_kept = before.rule_keeps(repository, tag) || before.was_pulled(&before.past.pulled, place);
     match (operation, tag) {
         (Operation::Untag(..), _) => *operation == Operation::Untag(repository, tag) && !repository.is_cached(),
         // Its manifest is checked by itself.
         (Operation::Delete(..) | Operation::Evict, _) => !after.held.manifests.contains(&place),
-        (Operation::Retain, Tag::Release(_)) => !is_kept && !is_named && !before.running().contains(&place),
+        (Operation::Retain, Tag::Release(_)) => !is_kept && !is_named && !before.pods.iter().any(has_digest),
         (Operation::Retain | Operation::Collect, Tag::Of(attachment)) => {
             let image = attachment.subject().unwrap_or(attachment);
             let has_image = Repository::ALL.iter().any(|any| after.held.keeps((*any, image)));
