@@ -287,7 +287,7 @@ fn a_machine_that_cannot_be_written_is_not_ready() -> Result<()> {
     symlink("missing/directory", machine.path("etc/containerd/certs.d/registry.example:5000"))?;
     ensure!(!machine.set_up(&INSTALL[..1])?.0);
     let _watching = machine.watch(&INSTALL[..1])?;
-    machine.logs("not ready: cannot write")
+    machine.logs("not ready: /etc/containerd/certs.d/registry.example:5000: cannot write")
 }
 
 /// At the next boot, the kubelet starts pods before the one that would write the files again.
