@@ -65,7 +65,8 @@ pub const UNRESOLVED_BLOCKS: u32 = 7;
 /// indexes that contain its manifests.
 pub const FORMER_TAGS: u32 = 7;
 
-/// A collection goes on after it has given a deleted manifest a longer history, which may be over already.
+/// A shorter history also applies to manifests that were deleted before. A collection goes on after it has given one a longer
+/// history, which may be over already.
 pub const REQUEUED_HISTORY: u32 = 7;
 
 /// A signer can have an Ed25519 key.

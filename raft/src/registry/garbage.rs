@@ -174,6 +174,9 @@ impl Registry {
         if (level >= level::SIZES && !self.is_measured()?) || (level >= level::LISTINGS && !self.is_listed()?) {
             return Ok(true);
         }
+        if self.row::<Vec<u8>>(&keys::requeued())?.is_some() {
+            return Ok(true);
+        }
         for (queue, age_ms) in keys::Queue::aged(rules) {
             if let Some((key, _)) = self.store.scan(&keys::garbage(queue), None, 1)?.first()
                 && keys::parse_candidate(key)?.0.saturating_add(age_ms) <= now_ms

@@ -115,7 +115,7 @@ impl Registry {
             self.verify_as::<Vec<Digest>>(key, stored)
         } else if key.starts_with(&keys::all_blocked()) {
             self.verify_as::<Vec<DocumentName>>(key, stored)
-        } else if is(keys::measured()) || is(keys::listed()) {
+        } else if is(keys::measured()) || is(keys::listed()) || is(keys::requeued()) {
             self.verify_as::<Vec<u8>>(key, stored)
         } else {
             // Marks, which have nothing but a key, and rows of earlier releases.

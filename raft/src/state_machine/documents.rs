@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
-use super::{Applied, Reader, State, blocks, keys, long_rows};
+use super::{Applied, Reader, State, blocks, garbage, keys, long_rows};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, DocumentCondition};
 use crate::level;
@@ -77,6 +77,7 @@ pub(super) fn change(
     if rules.is_some() || space.is_some() {
         let (rules, space) = (state.get(&keys::rules())?, state.get(&keys::space_rules())?);
         state.set_rules(compiled(rules, space)?);
+        garbage::begin_shortening(state)?;
     }
     Ok(Ok(Outcome::Done))
 }

@@ -15,12 +15,16 @@ use crate::records::{BlobRecord, Candidate, FormerManifest};
 /// How many collected digests one step forgets.
 const FORGET_MAX: usize = 512;
 
+/// How many deleted manifests one step compares with new rules.
+const SHORTENED_MAX: usize = 500;
+
 /// Deletes what has been unused for long enough, and the given files that the state does not name.
 pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> Applied {
     let mut collected = Collected::default();
     if limit > 0 && state.level()? >= level::SIZES {
         collected.more = !sizes::measure(state)?;
         collected.more |= !listings::fill(state)?;
+        collected.more |= !shorten_history(state)?;
     }
     let mut left = limit as usize;
     for (queue, age_ms) in keys::Queue::aged(state.rules()) {
@@ -80,12 +84,54 @@ fn is_kept_longer(
     digest: &Digest,
     is_blocked: bool,
 ) -> Result<bool, StorageError> {
-    let key = keys::former(repository, digest);
-    let Some(mut former) = state.get::<FormerManifest>(&key)? else { return Ok(false) };
+    let Some(former) = state.get::<FormerManifest>(&keys::former(repository, digest))? else { return Ok(false) };
     let queued_ms = if is_blocked { state.time_ms() } else { queued_ms(state, repository, former.deleted_ms) };
     if !is_blocked && (former.queued_ms == 0 || queued_ms <= former.queued_ms) {
         return Ok(false);
     }
+    requeue(state, repository, digest, former, queued_ms)?;
+    Ok(true)
+}
+
+/// Lets the next collections compare the deleted manifests with the rules, which have changed.
+pub(super) fn begin_shortening(state: &mut State<'_>) -> Result<(), StorageError> {
+    let queue = keys::garbage(keys::Queue::Former);
+    if state.level()? >= level::REQUEUED_HISTORY && state.first_after(&queue, None)?.is_some() {
+        state.put(keys::requeued(), &queue)?;
+    }
+    Ok(())
+}
+
+/// Moves some deleted manifests forward in the queue, because their history is shorter now. Returns `false` if there may be more.
+fn shorten_history(state: &mut State<'_>) -> Result<bool, StorageError> {
+    let Some(last) = state.get::<Vec<u8>>(&keys::requeued())? else { return Ok(true) };
+    let rows = state.scan_some(&keys::garbage(keys::Queue::Former), Some(&last), SHORTENED_MAX)?;
+    for (count, (key, _)) in (1..).zip(rows) {
+        if let (_, Candidate::Former(repository, digest)) = keys::parse_candidate(&key)?
+            && let Some(former) = state.get::<FormerManifest>(&keys::former(&repository, &digest))?
+        {
+            let queued_ms = queued_ms(state, &repository, former.deleted_ms);
+            if queued_ms < former.queued_ms {
+                requeue(state, &repository, &digest, former, queued_ms)?;
+            }
+        }
+        if count == SHORTENED_MAX || state.is_full() {
+            state.put(keys::requeued(), &key)?;
+            return Ok(false);
+        }
+    }
+    state.delete(keys::requeued());
+    Ok(true)
+}
+
+fn requeue(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    mut former: FormerManifest,
+    queued_ms: u64,
+) -> Result<(), StorageError> {
+    let key = keys::former(repository, digest);
     let candidate = Candidate::Former(repository.clone(), *digest);
     state.delete(keys::candidate(former.in_queue_ms(), &candidate));
     queue(state, queued_ms, &candidate);
@@ -95,8 +141,7 @@ fn is_kept_longer(
         _ => former.queued_ms = queued_ms,
     }
     state.delete_long(key.clone())?;
-    state.put(key, &former)?;
-    Ok(true)
+    state.put(key, &former)
 }
 
 fn due(

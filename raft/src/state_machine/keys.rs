@@ -213,6 +213,11 @@ pub(crate) fn listing(repository: &RepositoryName, child: &Digest, index: &Diges
     [listings(repository, child), index.to_key()].concat()
 }
 
+/// The row that exists while deleted manifests are compared with new rules, with the last key of their queue that was.
+pub(crate) fn requeued() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"requeued"])
+}
+
 /// The row with the key up to which manifests have their [`listing`] rows.
 pub(crate) fn listed() -> Vec<u8> {
     key(Keyspace::Meta, &[b"listed"])
