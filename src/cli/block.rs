@@ -164,10 +164,11 @@ impl BlockCommand {
             ensure!(answer.context("Nothing was blocked: add --yes to block this")?, "Nothing was blocked");
             written = Some(self.write(&plan).await?);
         }
-        written.transpose()?;
-        if let Some(reason) = plan.incomplete {
-            bail!("the block is in force, but incomplete: {reason}");
-        }
+        match (written.transpose(), plan.incomplete) {
+            (Err(error), Some(reason)) => bail!("{error:#}. The block is also incomplete: {reason}"),
+            (Ok(_), Some(reason)) => bail!("the block is in force, but incomplete: {reason}"),
+            (confirmed, None) => confirmed?,
+        };
         match plan.pods_not_stopped {
             None => say("Blocked on all nodes: no pulls, no new pods, and it is not fetched again."),
             Some(reason) => say(format_args!(

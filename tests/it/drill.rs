@@ -70,6 +70,7 @@ async fn nothing_left(clients: &[Client], run: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: `make chaos` runs it"]
 fn a_drill_logs_in_like_every_other_command() -> Result<()> {
     on_protected(async |cluster, root| {
         let rules = "kind: access
@@ -111,13 +112,14 @@ rules:
         }
         root.apply("kind: settings\nimmutable_tags: [{name: all, repositories: '**', tags: '*'}]").await?;
         let [_, said] = drill(url, &["--user", &tester, "--", "true"], 2).await?;
-        ensure!(said.contains("leave drill/** out of the rule"), "{said}");
+        ensure!(said.contains("Let this account push to drill/**"), "{said}");
         Ok(())
     })
 }
 
 /// The other two nodes would serve every request, but clients of this address never reach them.
 #[test]
+#[ignore = "slow: `make chaos` runs it"]
 fn a_drill_through_the_url_counts_the_requests_that_hang_there() -> Result<()> {
     on_protected(async |cluster, root| {
         let (url, connections) = counting_relay(&cluster.node(0).url).await?;
@@ -162,6 +164,7 @@ async fn counting_relay(node: &str) -> Result<(String, Arc<AtomicU64>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: `make chaos` runs it"]
 async fn a_lost_disk_is_replaced_and_a_node_that_runs_keeps_its_data() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut dev = Dev::start(folder.path(), free_base()?)?;

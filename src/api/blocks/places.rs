@@ -30,13 +30,15 @@ pub(crate) struct BlockedPlace {
 /// Finds the repositories of manifests. Its methods block.
 pub(super) struct PlaceSearch {
     registry: Registry,
+    /// The one that the operator has named.
+    named: Option<RepositoryName>,
     /// Those that had one before. The parts and versions of an image are usually in the same few.
     likely: Vec<RepositoryName>,
 }
 
 impl PlaceSearch {
-    pub(super) fn new(registry: Registry, likely: Option<RepositoryName>) -> Self {
-        Self { registry, likely: Vec::from_iter(likely) }
+    pub(super) fn new(registry: Registry, named: Option<RepositoryName>) -> Self {
+        Self { registry, likely: Vec::from_iter(named.clone()), named }
     }
 
     /// The repositories that hold a manifest or keep it for history. The state counts them, so the search ends with the last.
@@ -79,8 +81,7 @@ impl PlaceSearch {
 
     /// The repositories that hold a manifest, and the one that was named: a cached index lists platforms that nobody has pulled.
     fn repositories(&mut self, digest: &Digest) -> Result<BTreeSet<RepositoryName>, StorageError> {
-        let named = self.likely.first().cloned();
-        Ok(self.of(digest)?.into_iter().map(|(repository, _)| repository).chain(named).collect())
+        Ok(self.of(digest)?.into_iter().map(|(repository, _)| repository).chain(self.named.clone()).collect())
     }
 
     /// The places of these manifests, and of the indexes that contain them.

@@ -231,18 +231,26 @@ impl Export {
         let Some(Descriptor { annotations, .. }) = entry.as_mut().filter(|_| !names.is_empty()) else {
             return Ok(entry);
         };
-        let answer =
-            self.node.open(Method::GET, "/api/v1/blocks/tags", |request| request.timeout(api::PATIENCE)).await?;
-        // Releases before 0.14 do not know these tags.
-        if answer.status() == StatusCode::NOT_FOUND {
-            return Ok(entry);
-        }
-        let BlockedTags { mut blocks } = api::accepted(answer).await?.json().await?;
+        // A backup without them is better than none.
+        let BlockedTags { mut blocks } = self.blocked_tags().await.unwrap_or_else(|error| {
+            complain(format_args!("warning: the tags that have named blocked images are left out: {error:#}"));
+            BlockedTags::default()
+        });
         let wanted = glob(&self.repository).context("invalid --repository")?;
         blocks.retain(|name, _| names.contains(name));
         blocks.values_mut().for_each(|tags| tags.retain(|tag| wanted.is_match(tag.repository.as_str())));
         annotations.insert(BLOCKED_TAGS.into(), serde_json::to_string(&blocks)?);
         Ok(entry)
+    }
+
+    async fn blocked_tags(&self) -> anyhow::Result<BlockedTags> {
+        let answer =
+            self.node.open(Method::GET, "/api/v1/blocks/tags", |request| request.timeout(api::PATIENCE)).await?;
+        // Releases before 0.14 do not know them.
+        if answer.status() == StatusCode::NOT_FOUND {
+            return Ok(BlockedTags::default());
+        }
+        Ok(api::accepted(answer).await?.json().await?)
     }
 
     /// Checks that the images may take the place of the previous export.

@@ -179,7 +179,10 @@ async fn until_calm(rehearsal: &Rehearsal) -> anyhow::Result<()> {
                 return Ok(());
             }
             let trouble = figures.last_trouble().unwrap_or("no push or pull has succeeded yet");
-            ensure!(!figures.is_refused(), "leave drill/** out of the rule that refuses the load: {trouble}");
+            ensure!(
+                !figures.is_refused(),
+                "the load is refused: {trouble}. Let this account push to drill/**, and leave that out of other rules"
+            );
             trouble.to_owned()
         };
         ensure!(Instant::now() < deadline, "pushes or pulls fail even before the command was run: {trouble}");
