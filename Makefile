@@ -72,7 +72,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	cargo build --release --locked --bin flotilla
 	tests/tools/build-release 0.11.0 oldest
 	tests/tools/build-release 0.12.0 0.12.0
-	FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla cargo test --workspace --no-default-features --locked --test it release_0_11 -- --ignored
+	FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla cargo test --workspace --no-default-features --locked --test it -- --ignored --skip conformance::
 	$(CHAOS) run --minutes 60
 	$(CHAOS) life --minutes 20 --jobs 3
 	$(CHAOS) life --minutes 10 --nodes 3

@@ -56,6 +56,7 @@ async fn without_a_quorum_pulls_go_on_and_pushes_are_refused_at_once() -> anyhow
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: `make chaos` runs the long form"]
 async fn many_clients_push_and_pull_at_once_without_an_error() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
     scenarios::clients(40, seed()).await
@@ -74,6 +75,7 @@ async fn of_two_who_race_for_a_tag_exactly_one_wins() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: `make chaos` runs the long form"]
 async fn c25_a_push_that_races_with_collection_keeps_its_blobs_or_is_told() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
     scenarios::garbage(200, false, seed()).await
@@ -98,6 +100,7 @@ async fn c45_full_disks_serve_pulls_and_recover_by_themselves() -> anyhow::Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: `make chaos` runs the long form"]
 async fn a_mix_of_all_faults_loses_nothing() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
     enclosed("run --minutes 1").await

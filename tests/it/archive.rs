@@ -116,6 +116,7 @@ fn an_import_brings_back_a_lost_blob_and_only_counts_its_image() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: `make chaos` runs it"]
 fn a_later_export_only_writes_what_is_new_and_keeps_local_changes() -> Result<()> {
     on_two_clusters(async |source, target, archive| {
         let client = source.client();
@@ -357,6 +358,7 @@ async fn delete_expired_tags(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: `make chaos` runs it"]
 fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         for release in ["1.8.0", "1.9.0", "1.10.0", "1.11.0", "1.12.0"] {

@@ -80,6 +80,7 @@ async fn forward(busy: Data<Busy>, request: HttpRequest) -> HttpResponse {
 }
 
 #[test]
+#[ignore = "slow: `make chaos` runs it"]
 fn callers_share_a_walk_that_survives_delays_and_limits_and_no_pull_depends_on_it() -> Result<()> {
     let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
     let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;

@@ -261,6 +261,7 @@ fn the_containerd_of_microk8s_is_found_beside_that_of_docker() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: `make chaos` runs it"]
 fn the_probe_only_succeeds_once_a_containerd_reads_the_files() -> Result<()> {
     let machine = Machine::with_kubelet("v1.34.1", "")?;
     machine.write("status", "ready")?;

@@ -49,6 +49,7 @@ fn what_another_registry_cannot_provide_is_named_and_the_rest_is_copied() -> Res
 }
 
 #[test]
+#[ignore = "slow: `make chaos` runs it"]
 fn each_import_from_a_registry_that_limits_pulls_completes_some_images() -> Result<()> {
     const IMAGES: usize = 20;
     const PULLS: usize = 16;

@@ -93,6 +93,7 @@ async fn empty_node(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: `make chaos` runs it"]
 fn a_disk_that_hangs_is_a_problem_and_fails_the_liveness_probe_of_its_node_alone() -> Result<()> {
     on_own_cluster(async |cluster| {
         let leader = cluster.leader().await?.name.clone();

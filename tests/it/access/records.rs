@@ -98,7 +98,7 @@ fn secrets_are_never_logged_stored_or_returned() -> Result<()> {
             files += 1;
             let content = fs::read(&path)?;
             for secret in &planted {
-                let is_there = content.windows(secret.len()).any(|window| window == secret.as_bytes());
+                let is_there = memchr::memmem::find(&content, secret.as_bytes()).is_some();
                 ensure!(!is_there, "{} contains a secret: {secret:.8}…", path.display());
             }
         }

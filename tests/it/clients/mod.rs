@@ -51,6 +51,7 @@ async fn every_client_logs_in_pushes_and_pulls_through_a_balancer_without_affini
 /// turn to the nodes that do not lead: what is on the dying node itself breaks off, and skopeo, for one, does not try
 /// again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: `make chaos` runs it"]
 async fn logins_and_pushes_of_clients_survive_the_death_of_the_leader() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await.expect("a cluster of three");
