@@ -139,6 +139,7 @@ impl Model {
         for (&(repository, _), versions) in &mut past.versions {
             versions.retain(|version| held.keeps((repository, version.manifest)));
         }
+        past.tagged.retain(|place, _| held.keeps(*place));
         self.held = held;
         self.bar();
     }
