@@ -2,10 +2,13 @@
 
 use flotilla_storage::StorageError;
 
+use crate::request_id;
+
 /// Runs `work` on the blocking pool.
 ///
 /// # Errors
-/// `Closed`: the work panicked, or the node is stopping.
+/// `Panicked`, or `Closed` if the node is stopping.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, StorageError> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| StorageError::Closed)
+    let done = tokio::task::spawn_blocking(request_id::keep_in_thread(work)).await;
+    done.map_err(|error| if error.is_panic() { StorageError::Panicked } else { StorageError::Closed })
 }

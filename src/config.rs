@@ -423,7 +423,8 @@ impl Loaded {
         let config =
             Config::from_arg_matches(&sources::parse(&given)).expect("each value was checked when it was read");
         let config = Config { flaws: given.flaws(), ..config }.with_both_families_in_a_pod();
-        let loaded = Self { config, origins: given.origins() };
+        let mut loaded = Self { config, origins: given.origins() };
+        loaded.config.flaws.extend(loaded.unused_certificate());
         match loaded.config.contradiction() {
             // Blame the setting that was given, not the default that it contradicts.
             Some((keys, reason)) => {
@@ -433,6 +434,16 @@ impl Loaded {
             }
             None => Ok(loaded),
         }
+    }
+
+    fn unused_certificate(&self) -> Option<Refused> {
+        let reason = if self.origin("tls.enabled") == Origin::Default {
+            "has no effect, because `listen` is a loopback address, where the node serves plain HTTP: set `tls.enabled = true`"
+        } else {
+            "has no effect, because `tls.enabled` is false, so the node serves plain HTTP: remove one of the two"
+        };
+        let tls = &self.config.tls;
+        (tls.cert.is_some() && !tls.enabled).then(|| Refused::new("tls.cert", self.origin("tls.cert"), reason))
     }
 
     /// The source of the value of `key`, such as `raft.heartbeat`.

@@ -18,6 +18,7 @@ mod image;
 mod incompatible;
 mod kubernetes;
 mod lifecycle;
+mod log;
 mod name_service;
 mod node;
 mod node_id;
@@ -31,6 +32,7 @@ mod problems;
 #[cfg(any(fuzzing, test))]
 pub mod properties;
 mod remote;
+mod request_id;
 mod running;
 mod secret;
 mod signals;

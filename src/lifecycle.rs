@@ -303,6 +303,7 @@ fn options(config: &Config, node_id: NodeId, [cluster_id, former_cluster]: [Opti
 /// The steps after the ports are open: find the cluster, catch up, become ready.
 async fn start(node: web::Data<Node>, task: Task) {
     let Node { consensus, config, readiness, secret, .. } = node.get_ref();
+    founding::wait_while_held(consensus).await;
     consensus.recognised().await;
     founding::join_or_found(consensus, config, readiness, node.installation.as_ref()).await;
     consensus.name_cluster().await;

@@ -9,6 +9,7 @@ use crate::access::Access;
 use crate::admission::Admission;
 use crate::audit::AuditLog;
 use crate::blobs::Blobs;
+use crate::cluster::settings::MemberSettings;
 use crate::config::{Auth, Config};
 use crate::documents::in_force::InForce;
 use crate::feed::Feed;
@@ -41,6 +42,8 @@ pub(crate) struct Node {
     /// The background tasks, except those of the Raft group, which stop later.
     pub(crate) tasks: Tasks,
     pub(crate) problems: Problems,
+    /// What the members are configured with.
+    pub(crate) settings: MemberSettings,
     pub(crate) blobs: Blobs,
     pub(crate) uploads: Uploads,
     pub(crate) upkeep: Upkeep,
@@ -108,6 +111,7 @@ impl Node {
             admission,
             guard: Data::new(guard),
             problems: Problems::default(),
+            settings: MemberSettings::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
             peers: blobs.peers().clone(),
             config,

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_raft::network::{Dialer, TO_HEADER, peer_url};
+use flotilla_raft::network::{ConnectionFailure, Dialer, TO_HEADER, peer_url};
 use flotilla_raft::{Member, NodeId, RepositoryName};
 use flotilla_storage::Digest;
 use futures::{Stream, StreamExt, TryStreamExt as _};
@@ -16,6 +16,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use uuid::Uuid;
+
+use crate::request_id;
 
 /// How long to wait for a connection before the caller tries another peer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -48,7 +50,7 @@ const SYNC_BYTES_PER_SECOND: u64 = 8 * 1024 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     /// Not a member, no connection, or the connection broke.
-    #[error("cannot reach node {node:012x}: {source}{}", first_cause(source))]
+    #[error("cannot reach node {node:012x}: {}", ConnectionFailure::of_peer(source))]
     Unreachable {
         /// The peer.
         node: NodeId,
@@ -76,12 +78,6 @@ pub(crate) enum PeerError {
         /// Its status.
         status: StatusCode,
     },
-}
-
-/// The reason behind an error of a request, after a colon. Its own text only says that the request failed.
-fn first_cause(error: &reqwest::Error) -> String {
-    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
-    causes.last().map(|cause| format!(": {cause}")).unwrap_or_default()
 }
 
 /// What a copy of an upload must contain to become a blob.
@@ -238,6 +234,11 @@ impl PeerClient {
         self.read(peer, &format!("/audit?{query}"), CONTROL_TIMEOUT).await
     }
 
+    /// The settings of the peer that all nodes should share. Releases before 0.14 answer 404.
+    pub(crate) async fn settings<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
+        self.read(peer, "/settings", limit).await
+    }
+
     /// The problems and tasks of the peer. Releases before 0.12.1 answer 404.
     pub(crate) async fn health<T: DeserializeOwned>(
         &self,
@@ -366,9 +367,14 @@ impl PeerClient {
     }
 }
 
-/// Names the node that the request is for, because another one may have the address by now.
+/// Names the node that the request is for, because another one may have the address by now. It logs with the id of
+/// the client's request.
 fn meant_for(peer: &Member, request: RequestBuilder) -> RequestBuilder {
-    request.header(TO_HEADER, format!("{:012x}", peer.id))
+    let request = request.header(TO_HEADER, format!("{:012x}", peer.id));
+    match request_id::current() {
+        Some(id) => request.header(request_id::NAME, id),
+        None => request,
+    }
 }
 
 /// The response header with the length of a copy, in bytes. Releases before 0.12.1 need it.

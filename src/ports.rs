@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_tls::accept::rustls_0_23::TlsStream;
-use actix_web::dev::{Server, ServerHandle};
-use actix_web::middleware::from_fn;
+use actix_web::body::BoxBody;
+use actix_web::dev::{Server, ServerHandle, ServiceRequest};
+use actix_web::middleware::{Next, from_fn};
 use actix_web::rt::net::TcpStream;
 use actix_web::web::Data;
 use actix_web::{App, HttpMessage as _, HttpRequest, HttpResponse, HttpServer, web};
@@ -20,11 +21,11 @@ use utoipa_actix_web::AppExt;
 use crate::admission::serve as webhooks;
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
-use crate::http::guard::guard;
+use crate::http::guard::{contain, guard};
 use crate::http::route::Route;
 use crate::node::Node;
 use crate::pace::end_when_stalled;
-use crate::{api, pages, peer_api, upstream};
+use crate::{api, pages, peer_api, request_id, upstream};
 
 /// How long an idle connection is kept. Longer than clients keep theirs, so that they close first: Go keeps them
 /// for 90 seconds, and Google's load balancers for 600.
@@ -172,6 +173,9 @@ fn serve_webhooks(
     let app = move || {
         App::new()
             .app_data(node.clone())
+            .wrap(from_fn(|request: ServiceRequest, next: Next<BoxBody>| {
+                contain(request_id::of(&request), next.call(request))
+            }))
             .route("/admission/validate", web::post().to(validate))
             .route("/admission/confirm", web::post().to(confirm))
             .route("/admission/mutate", web::post().to(mutate))

@@ -126,7 +126,7 @@ caBundle:
   configMap: ""
   secret: ""
 
-# ServiceMonitor and alerts for the Prometheus Operator
+# ServiceMonitor and alerts for the Prometheus Operator, and a dashboard for Grafana
 monitoring:
   enabled: false
   # Labels by which your Prometheus selects them, as in {release: kube-prometheus-stack}

@@ -1,5 +1,6 @@
 //! The interface for `src/`: propose, read, change the membership.
 
+mod absence;
 mod contradiction;
 mod errors;
 mod forwarding;
@@ -8,6 +9,7 @@ mod handover;
 mod introductions;
 mod liveness;
 mod membership;
+mod moving;
 mod older_disk;
 mod options;
 mod read_gate;
@@ -20,6 +22,7 @@ mod serve;
 mod snapshots;
 mod upgrades;
 mod voters;
+mod vouching;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -27,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use flotilla_storage::StorageError;
+use flotilla_storage::{Latency, StorageError};
 use futures::future::{BoxFuture, join};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
@@ -35,6 +38,7 @@ use parking_lot::RwLock;
 use tokio::sync::{Mutex, broadcast};
 use tokio::time::Instant;
 
+pub use self::absence::Absence;
 pub use self::removal::{Removal, RemoveError};
 pub use self::replacement::replaced_by;
 pub use crate::network::BlobCounts;
@@ -46,11 +50,12 @@ pub use serve::ServeError;
 
 use self::forwarding::Forwarding;
 use self::liveness::Liveness;
+use self::moving::OwnMove;
 use self::read_gate::ReadGate;
 use self::receiving::Receiving;
 use crate::machine::{StateRows, now_ms, spawn_blocking, this_process};
 use crate::member::{Member, NodeId, NodeRecord};
-use crate::network::{CallError, Confirmed, Dialer, Identity, Network, Pong, RaftClient};
+use crate::network::{CallError, Confirmed, Dialer, Identity, Network, Pong, RaftClient, Routes};
 use crate::promises::Promises;
 use crate::raft_log::RaftLog;
 use crate::registry::Registry;
@@ -108,6 +113,17 @@ pub struct RaftStatus {
     pub snapshots: [u64; 3],
 }
 
+/// How long the steps of the Raft group take on this node.
+#[derive(Clone, Default)]
+pub struct Latencies {
+    /// Syncs of the log to the disk.
+    pub log_sync: Latency,
+    /// Proposals, until they are applied or given up.
+    pub proposal: Latency,
+    /// Read barriers.
+    pub read_barrier: Latency,
+}
+
 /// The registry's Raft group on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
@@ -133,6 +149,11 @@ struct ConsensusInner {
     introduced: parking_lot::Mutex<Vec<Member>>,
     /// When members last introduced themselves.
     introductions: parking_lot::Mutex<BTreeMap<NodeId, Instant>>,
+    routes: Routes,
+    own_move: parking_lot::Mutex<OwnMove>,
+    /// The new addresses at which members wait, and when they last announced them.
+    held_members: parking_lot::Mutex<BTreeMap<NodeId, (String, Instant)>>,
+    latencies: Latencies,
     blobs: parking_lot::Mutex<BlobCounts>,
     /// The fingerprint of the secrets in use.
     secret: AtomicU32,
@@ -187,8 +208,13 @@ impl Consensus {
         let registry = Registry::new(metadata.clone());
         let cluster = registry.cluster_id()?.or(options.cluster_id);
         let confirmed = Confirmed::default();
-        let network =
-            Network { client: client.clone(), counters: watches.counters.clone(), confirmed: confirmed.clone() };
+        let routes = Routes::default();
+        let network = Network {
+            client: client.clone(),
+            counters: watches.counters.clone(),
+            confirmed: confirmed.clone(),
+            routes: routes.clone(),
+        };
         let config =
             Arc::new(options.raft_config().validate().map_err(|problem| StartError::Raft(problem.to_string()))?);
         let raft = Raft::new(options.node_id, config, network, log.clone(), state).await.map_err(|problem| {
@@ -199,6 +225,8 @@ impl Consensus {
                 None => StartError::Raft(problem.to_string()),
             }
         })?;
+        routes.follow(raft.server_metrics());
+        let mut has_moved = false;
         if last_index > 0 {
             let own_id = options.node_id;
             let known = raft.with_raft_state(move |state| {
@@ -209,18 +237,23 @@ impl Consensus {
             });
             let (own, others, last) = known.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
             let recognised = recognition::check(&options, &client, cluster, own.as_ref(), &others);
-            let (recognised, complete) = join(recognised, older_disk::check(&client, own_id, &others, last)).await;
+            has_moved = own.as_ref().is_some_and(|own| own.peer_address != options.record.peer_address);
+            // The report of a copy would discredit its original. The leader compares the log of a node that has moved.
+            let witnesses = if has_moved { &[] } else { others.as_slice() };
+            let (recognised, complete) = join(recognised, older_disk::check(&client, &options, witnesses, last)).await;
             recognised.and(complete).map_err(StartError::NotRecognised)?;
         }
-        raft.runtime_config().elect(true);
+        raft.runtime_config().elect(!has_moved);
         let liveness = Liveness::new(options.node_id, confirmed.clone());
+        let address = options.record.peer_address.clone();
         let (tasks, pings) = (Tasks::default(), RaftClient::new(dialer)?);
-        tasks.spawn("pings", |task| liveness.clone().run(pings, watches.progress.clone(), task));
+        tasks.spawn("pings", |task| liveness.clone().run(pings, address, watches.progress.clone(), task));
         let inner = ConsensusInner {
             options,
             raft,
             registry,
             metadata,
+            latencies: Latencies { log_sync: log.sync_times(), ..Latencies::default() },
             log,
             watches,
             liveness,
@@ -231,6 +264,9 @@ impl Consensus {
             removing: Mutex::default(),
             introduced: parking_lot::Mutex::default(),
             introductions: parking_lot::Mutex::default(),
+            routes,
+            own_move: parking_lot::Mutex::new(OwnMove::new(has_moved)),
+            held_members: parking_lot::Mutex::default(),
             blobs: parking_lot::Mutex::default(),
             secret: AtomicU32::new(0),
             tasks,
@@ -243,6 +279,7 @@ impl Consensus {
         tasks.every("joining", founding::REJOIN_EACH, &consensus, Self::rejoin);
         tasks.every("introductions", introductions::INTRODUCED_EACH, &consensus, Self::introduce_itself);
         tasks.every("address hints", introductions::INTRODUCED_EACH, &consensus, Self::check_hints);
+        tasks.every("announcements", moving::ANNOUNCED_EACH, &consensus, Self::announce_itself);
         tasks.spawn("log report", |task| consensus.clone().watch_log(task));
         tasks.spawn("voters", |task| consensus.clone().keep_voters(task));
         Ok(consensus)
@@ -459,6 +496,16 @@ impl Consensus {
             snapshots: [&counters.built, &counters.sent, &counters.installed]
                 .map(|counter| counter.load(Ordering::Relaxed)),
         }
+    }
+
+    /// How long the steps of the Raft group take.
+    pub fn latencies(&self) -> &Latencies {
+        &self.inner.latencies
+    }
+
+    /// How long a reachable member has recently taken to answer a ping, as the median.
+    pub fn round_trip_to(&self, id: NodeId) -> Option<Duration> {
+        self.inner.liveness.round_trip(id)
     }
 
     /// The approximate difference between the clock of a reachable member and that of this node, in milliseconds.

@@ -44,8 +44,8 @@ pub use command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange,
 };
 pub use consensus::{
-    AppliedBlob, BlobCounts, Consensus, Options, ProposeError, RaftStatus, ReadError, Removal, RemoveError, Search,
-    ServeError, StartError, Stopped, WholeState, replaced_by,
+    Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,
+    RemoveError, Search, ServeError, StartError, Stopped, WholeState, replaced_by,
 };
 pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};
@@ -57,4 +57,4 @@ pub use records::{
 };
 pub use registry::{Holding, Registry, Replicas, Untagged, Whereabouts};
 pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX};
-pub use tasks::{Task, TaskRecord, Tasks};
+pub use tasks::{LONG_ROUND, SHORT_ROUND, Task, TaskRecord, Tasks};

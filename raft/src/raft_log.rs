@@ -166,6 +166,11 @@ impl RaftLog {
         self.store.size_bytes()
     }
 
+    /// How long its syncs take.
+    pub(crate) fn sync_times(&self) -> flotilla_storage::Latency {
+        self.store.sync_times()
+    }
+
     /// The number of syncs since the log was opened.
     pub(crate) fn sync_count(&self) -> u64 {
         self.store.sync_count()

@@ -9,6 +9,13 @@ use std::time::{Duration, SystemTime};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// How long the round of a task may take that only does a few calls or reads.
+pub const SHORT_ROUND: Duration = Duration::from_secs(60);
+
+/// The same for a task that may work through all blobs or repositories.
+pub const LONG_ROUND: Duration = Duration::from_secs(60 * 60);
 
 /// Background tasks that stop together. Cheap to clone.
 #[derive(Clone, Default)]
@@ -28,6 +35,16 @@ pub struct TaskRecord {
     pub failing_since: Option<SystemTime>,
     /// Whether the task has panicked, so that there will be no more rounds.
     pub has_crashed: bool,
+    /// When the round in progress began, and how long it may take.
+    round: Option<(Instant, Duration)>,
+}
+
+impl TaskRecord {
+    /// How long the round in progress has taken, if that is longer than it should.
+    pub fn hangs_for(&self) -> Option<Duration> {
+        let (began, limit) = self.round?;
+        Some(began.elapsed()).filter(|taken| *taken > limit)
+    }
 }
 
 /// The handle with which a running task reports its rounds. Cheap to clone.
@@ -54,9 +71,26 @@ impl Tasks {
         });
     }
 
-    /// Runs `round` on a part of the node now, and again after each `pause`.
+    /// Runs `round` on a part of the node now, and again after each `pause`. A round hangs if it takes longer than
+    /// [`SHORT_ROUND`], or than ten pauses.
     pub fn every<P, F, E>(&self, name: &'static str, pause: Duration, part: &P, round: fn(P) -> F)
     where
+        P: Clone + Send + 'static,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        self.every_within(name, pause, SHORT_ROUND.max(10 * pause), part, round);
+    }
+
+    /// As [`Tasks::every`], for rounds that may take up to `limit`.
+    pub fn every_within<P, F, E>(
+        &self,
+        name: &'static str,
+        pause: Duration,
+        limit: Duration,
+        part: &P,
+        round: fn(P) -> F,
+    ) where
         P: Clone + Send + 'static,
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display,
@@ -64,6 +98,7 @@ impl Tasks {
         let part = part.clone();
         self.spawn(name, |task| async move {
             loop {
+                task.begin(limit);
                 let round = round(part.clone());
                 task.report(round.await);
                 tokio::time::sleep(pause).await;
@@ -83,6 +118,11 @@ impl Tasks {
 }
 
 impl Task {
+    /// Records that a round begins. The task hangs if it has not reported its end within `limit`.
+    pub fn begin(&self, limit: Duration) {
+        self.tasks.records.lock().entry(self.name).or_default().round = Some((Instant::now(), limit));
+    }
+
     /// Records a round that succeeded.
     pub fn succeeded(&self) {
         self.report(Ok::<_, &str>(()));
@@ -92,6 +132,7 @@ impl Task {
     pub fn report(&self, round: Result<(), impl Display>) {
         let (now, mut records) = (SystemTime::now(), self.tasks.records.lock());
         let record = records.entry(self.name).or_default();
+        record.round = None;
         let Err(error) = round.map_err(|error| format!("{error:#}")) else {
             (record.last_success, record.failing_since) = (Some(now), None);
             return;
@@ -119,6 +160,17 @@ mod tests {
         task.succeeded();
         assert!(record().failing_since.is_none() && record().last_success.is_some());
         assert_eq!(record().last_error.unwrap().1, "second");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_round_that_does_not_end_hangs_but_a_long_pause_does_not() {
+        let tasks = Tasks::default();
+        tasks.every("stuck", Duration::from_secs(1), &(), |()| std::future::pending::<Result<(), String>>());
+        tasks.every("rare", 100 * LONG_ROUND, &(), |()| std::future::ready(Ok::<_, String>(())));
+        tokio::time::sleep(SHORT_ROUND / 2).await;
+        assert_eq!(tasks.records()["stuck"].hangs_for(), None);
+        tokio::time::sleep(LONG_ROUND).await;
+        assert!(tasks.records()["stuck"].hangs_for().is_some() && tasks.records()["rare"].hangs_for().is_none());
     }
 
     #[tokio::test]

@@ -18,7 +18,10 @@ use crate::command::{
 };
 use crate::level::Levels;
 use crate::member::NodeRecord;
-use crate::network::{BlobCounts, Identity, Introduction, JoinRequest, LogReport, Pong, ProposeReply, ReadIndexReply};
+use crate::network::{
+    AnnounceReply, Announcement, BlobCounts, Identity, Introduction, JoinRequest, LogReport, MoveState, Pong,
+    ProposeReply, ReadIndexReply,
+};
 use crate::records::{
     BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, LinkRecord, ManifestRecord, Parents, Place,
     Referrer, RepositoryRecord, RepositorySize, RulesRecord, SpaceRecord, TagRecord, TagVersion, TotalSize,
@@ -348,6 +351,9 @@ fn calls_of_the_peer_port_keep_their_form() {
     golden("call-join", Kind::Request, &join);
     let introduction = Introduction { id: 0xabc, address: "n1:7000".into(), process: Uuid::from_u128(7) };
     golden("call-introduce", Kind::Request, &introduction);
+    let announcement = Announcement { id: 0xabc, record: record(), state: MoveState::Confirmed, term: 3, log_end: 12 };
+    golden("call-announce", Kind::Request, &announcement);
+    golden("reply-announce", Kind::Response, &AnnounceReply::Stop("a copy".into()));
     golden("call-log-report", Kind::Request, &LogReport { id: 0xabc, index: 12, is_lost: true });
     for (name, command) in commands().into_iter().take(1) {
         golden(&format!("call-propose-{name}"), Kind::Request, &vec![proposal(command)]);

@@ -11,17 +11,20 @@ pub(crate) fn name_of(machine: usize) -> String {
     format!("n{machine}")
 }
 
-/// The address that the node on a machine advertises.
-pub(crate) fn address_of(machine: usize) -> String {
-    format!("{}:7000", name_of(machine))
+/// One of the addresses that the node on a machine can advertise. It begins with number 0.
+pub(crate) fn address_of(machine: usize, number: i64) -> String {
+    let suffix = if number == 0 { String::new() } else { format!("-{number}") };
+    format!("{}{suffix}:7000", name_of(machine))
 }
 
 /// Where machines are, and where their names lead. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Dns(Arc<Mutex<BTreeMap<usize, Moves>>>);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Moves {
+    /// What the node on the machine advertises.
+    address: String,
     count: u8,
     /// Until then, the name leads to an address that nobody has.
     stale_until_ms: u64,
@@ -32,7 +35,26 @@ impl Dns {
     pub(crate) fn move_machine(&self, machine: usize, stale_until_ms: u64) {
         let mut machines = self.0.lock();
         let moves = machines.entry(machine).or_default();
-        *moves = Moves { count: moves.count.wrapping_add(1), stale_until_ms };
+        (moves.count, moves.stale_until_ms) = (moves.count.wrapping_add(1), stale_until_ms);
+    }
+
+    /// Makes an address lead to this machine, and to no other. Its former address leads nowhere.
+    pub(crate) fn assign(&self, machine: usize, address: String) {
+        let mut machines = self.0.lock();
+        machines.values_mut().filter(|moves| moves.address == address).for_each(|moves| moves.address.clear());
+        machines.entry(machine).or_default().address = address;
+    }
+
+    /// What the node on a machine advertises.
+    pub(crate) fn address_of(&self, machine: usize) -> String {
+        self.moves(machine).address
+    }
+
+    /// Exchanges the numbers of two machines. Their IP addresses contain these numbers, so both get new ones.
+    pub(crate) fn swap(&self, one: usize, other: usize) {
+        let (first, second) = (self.moves(one), self.moves(other));
+        let count = first.count.max(second.count).wrapping_add(1);
+        self.0.lock().extend([(one, Moves { count, ..second }), (other, Moves { count, ..first })]);
     }
 
     /// Makes all names lead to their machines.
@@ -55,11 +77,12 @@ impl Dns {
             let machine = socket.ip().octets()[2].into();
             return (self.ip_of(machine) == *socket.ip()).then_some(machine);
         }
-        let machine = address.strip_prefix('n')?.split(':').next()?.parse().ok()?;
-        (now_ms >= self.moves(machine).stale_until_ms).then_some(machine)
+        let machines = self.0.lock();
+        let (machine, moves) = machines.iter().find(|(_, moves)| moves.address == address)?;
+        (now_ms >= moves.stale_until_ms).then_some(*machine)
     }
 
     fn moves(&self, machine: usize) -> Moves {
-        self.0.lock().get(&machine).copied().unwrap_or_default()
+        self.0.lock().get(&machine).cloned().unwrap_or_default()
     }
 }

@@ -30,6 +30,8 @@ pub(crate) fn plan(seed: u64) -> Plan {
     let all = KINDS.iter().map(|(kind, ..)| *kind).filter(|kind| *kind != Kind::Burst);
     let mut kinds: Vec<Kind> = all.filter(|_| random.random_bool(share)).collect();
     kinds.extend([Kind::Kill, pick(random, &[Kind::Join, Kind::Remove, Kind::LoseDisk])]);
+    // Few seeds would get as far as a twin that is accepted.
+    kinds.extend(pick(random, &[None, None, Some(Kind::Twin), Some(Kind::Readdress)]));
     // Some seeds disturb the founding of the cluster.
     let (mut at_ms, pause_ms) = (pick(random, &[0, 2000, 2000, 2000]), pick(random, &[1000, 2500, 5000]));
     if random.random_bool(0.5) {
@@ -39,6 +41,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         let kind = pick(random, &kinds);
         let fault = fault(random, &plan, at_ms, kind);
         plan.faults.push(fault);
+        plan.faults.extend(sequel(random, fault));
         // Faults that follow each other closely hit the cluster in the middle of a decision.
         let limit_ms = pick(random, &[50, pause_ms, pause_ms, 2 * pause_ms]);
         at_ms += random.random_range(0..limit_ms);
@@ -48,6 +51,23 @@ pub(crate) fn plan(seed: u64) -> Plan {
     }
     plan.faults.sort_by_key(|fault| fault.at_ms);
     plan
+}
+
+/// What often goes with a fault, and would rarely meet it by chance.
+fn sequel(random: &mut SmallRng, fault: Fault) -> Option<Fault> {
+    let sequel = match fault.kind {
+        Kind::Readdress => {
+            let at_ms = fault.at_ms + fault.for_ms + random.random_range(500..3000);
+            Fault { at_ms, kind: Kind::Confirm, target: Target::Node(1), for_ms: 0, amount: 0 }
+        }
+        // The original is away, so that its copy looks like a node that has moved.
+        Kind::Twin => {
+            let kind = pick(random, &[Kind::Isolate, Kind::Freeze, Kind::Kill, Kind::Mute]);
+            Fault { kind, for_ms: random.random_range(1000..9000), ..fault }
+        }
+        _ => return None,
+    };
+    random.random_bool(0.6).then_some(sequel)
 }
 
 /// Adds a rolling upgrade, which may leave some nodes out.
@@ -68,12 +88,16 @@ fn fault(random: &mut SmallRng, plan: &Plan, at_ms: u64, kind: Kind) -> Fault {
     let node = Target::Node(random.random_range(1..=nodes));
     let target = match kind {
         Kind::Lose | Kind::Delay | Kind::Repeat => pick(random, &[Target::All, Target::Leader, node]),
-        Kind::Kill | Kind::Move => pick(random, &[Target::All, Target::Leader, Target::Leader, node, node, node]),
+        Kind::Kill | Kind::Move | Kind::Readdress => {
+            pick(random, &[Target::All, Target::Leader, Target::Leader, node, node, node])
+        }
         Kind::Join | Kind::Upgrade | Kind::Burst => Target::Leader,
+        Kind::Confirm => node,
         _ => pick(random, &[Target::Leader, node, node]),
     };
     let for_ms = match kind {
         Kind::Join | Kind::Drain | Kind::Remove | Kind::ForceRemove | Kind::Twin | Kind::Upgrade | Kind::Burst => 0,
+        Kind::Confirm => 0,
         Kind::OldDisk => random.random_range(4000..10_000),
         _ => {
             let limit_ms = pick(random, &[300, 2000, 4000, 12_000]);
@@ -87,6 +111,7 @@ fn fault(random: &mut SmallRng, plan: &Plan, at_ms: u64, kind: Kind) -> Fault {
         Kind::Lose | Kind::Repeat => pick(random, &[3, 15, 40]),
         Kind::Burst => 300,
         Kind::Move => pick(random, &[2000, 30_000]),
+        Kind::Readdress => random.random_range(0..4),
         Kind::Delay => pick(random, &[50, 400, 3000]),
         Kind::Jump => pick(random, &[-3600, -4, 4, 3600, 400 * 86_400]),
         Kind::Drift => pick(random, &[-30, -5, 5, 40]),

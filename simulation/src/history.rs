@@ -121,6 +121,12 @@ pub(crate) enum Event {
     /// A process with a copy of another one's disk starts. It has no other events.
     TwinStarted(Id),
     TwinExited(Id),
+    /// The cluster has the address of the twin now, so its original is the twin from here on.
+    TwinAccepted(Id),
+    /// The cluster has another address for a node.
+    Moved(Id),
+    /// An operator has confirmed the move of this many nodes.
+    Confirmed(usize),
     /// A call for the original has reached its twin.
     TwinCalled {
         node: Id,
@@ -272,6 +278,9 @@ impl fmt::Display for Event {
             Self::Exited { node, reason } => write!(out, "{node} exits: {reason}"),
             Self::TwinStarted(node) => write!(out, "a twin of {node} starts"),
             Self::TwinExited(node) => write!(out, "the twin of {node} exits"),
+            Self::TwinAccepted(node) => write!(out, "the twin of {node} takes its place"),
+            Self::Moved(node) => write!(out, "{node} has another address"),
+            Self::Confirmed(nodes) => write!(out, "the move of {nodes} nodes is confirmed"),
             Self::TwinCalled { node, call } => write!(out, "the twin of {node} gets the call {}", call.name()),
             Self::FollowsHint(node) => write!(out, "{node} sends its log to an IP address that DNS lacks"),
             Self::Panicked(text) => write!(out, "{text}"),

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use flotilla_raft::NodeId;
@@ -42,8 +42,12 @@ pub(crate) struct Hardware {
 
 /// The surroundings of one process.
 pub(crate) struct Host {
-    /// The number of its machine.
-    pub(crate) machine: usize,
+    /// The number of its machine. It changes if a twin and its original change places.
+    pub(crate) machine: AtomicUsize,
+    /// Whether it runs with a copy of another machine's disk, and has never been accepted.
+    pub(crate) is_twin: AtomicBool,
+    /// Whether the cluster has once had its address.
+    pub(crate) was_member: bool,
     pub(crate) id: Id,
     /// What it advertises. On its own machine, this always leads to itself.
     pub(crate) address: String,
@@ -68,21 +72,24 @@ impl Host {
         }
     }
 
-    /// Whether it runs with a copy of another machine's disk.
     pub(crate) fn is_twin(&self) -> bool {
-        self.machine != self.id.machine()
+        self.is_twin.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn machine(&self) -> usize {
+        self.machine.load(Ordering::Relaxed)
     }
 
     pub(crate) fn send(&self, to: usize, content: Content, caller: Option<oneshot::Sender<Response>>) {
         if self.power.step() {
-            self.network.send(Message { from: self.machine, to, content, caller });
+            self.network.send(Message { from: self.machine(), to, content, caller });
         }
     }
 }
 
 impl Carrier for Host {
     fn carry(&self, address: &str, node: Option<NodeId>, call: Call, body: Vec<u8>) -> BoxFuture<'_, Response> {
-        let own = (address == self.address).then_some(self.machine);
+        let own = (address == self.address).then_some(self.machine());
         let Some(to) = own.or_else(|| self.dns.machine_at(address, self.history.now_ms())) else {
             return Box::pin(async {
                 tokio::time::sleep(CONNECT_TIMEOUT).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_raft::NodeId;
-use flotilla_raft::network::{Call, CallError};
+use flotilla_raft::network::{Call, CallError, ConnectionFailure};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -87,7 +87,7 @@ impl Network {
                 Kind::Lose if wires.random.random_range(0..100) >= amount => {}
                 // Either the connection breaks, or the caller waits in vain.
                 Kind::Lose if wires.random.random_bool(0.5) => {
-                    let broken = Content::Response(Err(CallError::NoAnswer("connection reset".into())));
+                    let broken = Content::Response(Err(CallError::NoAnswer(ConnectionFailure::Closed)));
                     let caller =
                         if matches!(message.content, Content::Request { .. }) { message.from } else { message.to };
                     message = Message { to: caller, content: broken, ..message };
@@ -97,6 +97,22 @@ impl Network {
             }
         }
         wires.put(now_ms + delay_ms, message);
+    }
+
+    /// Exchanges the numbers of two machines.
+    pub(crate) fn swap(&self, one: usize, other: usize) {
+        let swapped =
+            |machine| [(one, other), (other, one)].iter().find(|pair| pair.0 == machine).map_or(machine, |pair| pair.1);
+        let wires = &mut *self.wires.lock();
+        for message in wires.messages.values_mut() {
+            (message.from, message.to) = (swapped(message.from), swapped(message.to));
+        }
+        for disturbance in &mut wires.disturbances {
+            disturbance.machine = disturbance.machine.map(swapped);
+            if matches!(disturbance.kind, Kind::Split | Kind::Cut) {
+                disturbance.amount = swapped(disturbance.amount as usize) as i64;
+            }
+        }
     }
 
     /// The next message that has arrived.

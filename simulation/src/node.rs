@@ -32,9 +32,7 @@ pub(crate) async fn run(host: Arc<Host>, options: Options, initial: usize, contr
         Err(problem) => return drop(controls.ended.set(Some(problem.to_string()))),
     };
     controls.consensus.get_or_init(|| consensus.clone());
-    if !host.is_twin() {
-        tokio::spawn(serve(host, consensus.clone(), initial));
-    }
+    tokio::spawn(serve(host, consensus.clone(), initial));
     let reason = tokio::select! {
         reason = consensus.stopped() => Some(reason.to_string()),
         () = controls.stop.notified() => None,
@@ -49,6 +47,9 @@ pub(crate) async fn run(host: Arc<Host>, options: Options, initial: usize, contr
 async fn serve(host: Arc<Host>, consensus: Consensus, initial: usize) {
     // There are no blobs to compare with the first layout.
     consensus.set_blob_counts(BlobCounts::default());
+    while host.is_twin() || consensus.is_held() {
+        tokio::time::sleep(ROUND).await;
+    }
     consensus.recognised().await;
     join_or_found(&host, &consensus, initial).await;
     consensus.name_cluster().await;

@@ -90,13 +90,17 @@ pub(crate) enum Kind {
     LoseDisk,
     /// The disk is copied, and put back at the end of the fault.
     OldDisk,
-    /// Another machine starts with a copy of the disk.
+    /// Another machine starts with a copy of the disk. If the original is away, the copy may take its place.
     Twin,
     /// As [`Kind::Twin`], with the same name, which resolves to the copy itself on that machine. For the time of the fault,
     /// the copy answers calls but gets no answers.
     Clone,
     /// The node restarts with another IP address. DNS keeps the old one for some time.
     Move,
+    /// The node restarts with another `peer_advertise`. Address 0 is the one that it began with.
+    Readdress,
+    /// An operator confirms that nodes have moved.
+    Confirm,
     /// The node restarts with the release that supports this level.
     Release,
     /// An operator completes the upgrade.
@@ -106,7 +110,7 @@ pub(crate) enum Kind {
 }
 
 /// Each kind with its name and the unit of its amount.
-pub(crate) const KINDS: [(Kind, &str, &str); 27] = [
+pub(crate) const KINDS: [(Kind, &str, &str); 29] = [
     (Kind::Kill, "kill", "steps"),
     (Kind::Stop, "stop", ""),
     (Kind::Freeze, "freeze", ""),
@@ -131,6 +135,8 @@ pub(crate) const KINDS: [(Kind, &str, &str); 27] = [
     (Kind::Twin, "twin", ""),
     (Kind::Clone, "clone", ""),
     (Kind::Move, "move", "stale-ms"),
+    (Kind::Readdress, "readdress", "address"),
+    (Kind::Confirm, "confirm", ""),
     (Kind::Release, "release", "level"),
     (Kind::Upgrade, "upgrade", ""),
     (Kind::Burst, "burst", "changes"),

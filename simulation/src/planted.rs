@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 /// Each bug of `flotilla_storage::planted` that concerns the metadata, and the rules that it may break first.
-const BUGS: [(&str, &[&str]); 8] = [
+const BUGS: [(&str, &[&str]); 9] = [
     ("AcknowledgeBeforeSync", &["I9:"]),
     ("ForgetVote", &["I9:"]),
     ("ReadWithoutBarrier", &["I2:"]),
@@ -14,6 +14,7 @@ const BUGS: [(&str, &[&str]); 8] = [
     ("VoteAtOnce", &["I25: a new node"]),
     ("RemoveWithoutQuorum", &["I25: no removal", "the cluster heals"]),
     ("RaiseLevelEarly", &["I29:"]),
+    ("TrustMoves", &["I12: a copy"]),
 ];
 
 /// Returns whether all bugs are found.

@@ -86,20 +86,22 @@ impl Process {
             if call == Call::Transfer {
                 host.record(Event::HandOver(host.id));
             }
-            if host.is_twin() && from != host.machine && call != Call::Identity {
-                host.history.record(Event::TwinCalled { node: host.id, call });
-            }
-            let ip = Some(host.dns.ip_of(from));
+            let (ip, arrived_at) = (Some(host.dns.ip_of(from)), host.machine());
             let refused = |status, reason: String| CallError::Refused { status, reason };
             let response = match node.is_none_or(|node| node == host.id.0) {
                 true => consensus.serve(call, &body, ip).await.map_err(|problem| refused(503, problem.to_string())),
                 false => Err(refused(421, "this is another node".into())),
             };
+            let is_as_member = !matches!(call, Call::Identity | Call::Members | Call::Reach | Call::Announce);
+            if host.is_twin() && !host.was_member && from != host.machine() && is_as_member && response.is_ok() {
+                host.history.record(Event::TwinCalled { node: host.id, call });
+            }
             let early = response.as_ref().ok().and_then(|answer| unsynced(call, &body, answer, &host.disk.lock().log));
             if let Some(what) = early {
                 host.record(Event::Unsynced { node: host.id, what });
             }
-            if caller.is_some() {
+            // If two machines have changed places since, the caller may have another number.
+            if caller.is_some() && host.machine() == arrived_at {
                 host.send(from, Content::Response(response), caller);
             }
         });

@@ -10,7 +10,7 @@ use crate::checkers::{self, Violation};
 use crate::history::{Event, Events, Members};
 
 /// The decisions of a cluster. Seeds that hardly ever lead to one of them would not test it.
-const DECISIONS: [&str; 9] = [
+const DECISIONS: [&str; 12] = [
     "promote",
     "demote",
     "hand over",
@@ -20,6 +20,9 @@ const DECISIONS: [&str; 9] = [
     "raise the level",
     "install a copy",
     "follow a hint",
+    "follow a move",
+    "confirm a move",
+    "accept a twin",
 ];
 
 /// The result of one run.
@@ -79,6 +82,9 @@ fn decisions(events: &Events) -> BTreeSet<String> {
             Event::HandOver(_) => made("hand over", true),
             Event::InstalledCopy(_) => made("install a copy", true),
             Event::FollowsHint(_) => made("follow a hint", true),
+            Event::Moved(_) => made("follow a move", true),
+            Event::Confirmed(_) => made("confirm a move", true),
+            Event::TwinAccepted(_) => made("accept a twin", true),
             Event::Asked { .. } => is_serving = true,
             Event::Level { level: reached, .. } if *reached > level => {
                 made("raise the level", is_serving);

@@ -2,12 +2,13 @@
 
 mod faults;
 mod healing;
+mod moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::network::CallError;
+use flotilla_raft::network::{CallError, ConnectionFailure};
 use flotilla_raft::{Levels, NodeRecord, Options};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
@@ -57,6 +58,12 @@ struct World {
     lost: BTreeSet<Id>,
     /// If the twin has the name of its original: until when it gets no answers.
     clone_deaf_until_ms: Option<u64>,
+    /// The addresses that the cluster has for its members.
+    addresses: BTreeMap<Id, String>,
+    /// When one of them last changed.
+    moved_ms: u64,
+    /// Whether the twin is a former original.
+    twin_was_member: bool,
 }
 
 struct Machine {
@@ -79,7 +86,23 @@ impl World {
     fn new(plan: Plan, history: History) -> Self {
         let (network, random) = (Network::new(history.clone(), generator(plan.seed, 1)), generator(plan.seed, 2));
         let (dns, machines, disks, members, joined, lost) = Default::default();
-        Self { plan, history, network, dns, random, machines, disks, members, joined, lost, clone_deaf_until_ms: None }
+        let (clone_deaf_until_ms, addresses, moved_ms, twin_was_member) = Default::default();
+        Self {
+            plan,
+            history,
+            network,
+            dns,
+            random,
+            machines,
+            disks,
+            members,
+            joined,
+            lost,
+            clone_deaf_until_ms,
+            addresses,
+            moved_ms,
+            twin_was_member,
+        }
     }
 
     fn now_ms(&self) -> u64 {
@@ -87,6 +110,7 @@ impl World {
     }
 
     fn add_machine(&mut self, number: usize, highest: u32) {
+        self.dns.assign(number, address_of(number, 0));
         let (disk, down_until_ms) = (self.new_disk(number), self.now_ms() + self.random.random_range(0..300));
         self.machines.insert(number, Machine { hardware: Arc::default(), disk, highest, process: None, down_until_ms });
     }
@@ -123,6 +147,7 @@ impl World {
                 None => {}
             }
         }
+        self.follow_twin();
     }
 
     fn deliver(&mut self, message: Message) {
@@ -133,7 +158,7 @@ impl World {
                 process.receive(message);
             }
             None if is_request => {
-                let content = Content::Response(Err(CallError::Unreachable("connection refused".into())));
+                let content = Content::Response(Err(CallError::Unreachable(ConnectionFailure::Refused)));
                 self.network.send(Message { from: message.to, to: message.from, content, caller: message.caller });
             }
             None => {}
@@ -141,12 +166,12 @@ impl World {
     }
 
     fn start(&mut self, number: usize) {
-        let peers = self.machines.keys().filter(|peer| **peer != TWIN).map(|peer| address_of(*peer)).collect();
+        let peers = self.machines.keys().filter(|peer| **peer != TWIN).map(|peer| self.dns.address_of(*peer)).collect();
         let (plan, Some(machine)) = (&self.plan, self.machines.get_mut(&number)) else { return };
         let (id, highest) = (machine.id(), machine.highest);
         let deaf_until_ms = self.clone_deaf_until_ms.filter(|_| number == TWIN);
         let named_after = if deaf_until_ms.is_some() { id.machine() } else { number };
-        let (name, address) = (name_of(named_after), address_of(named_after));
+        let (name, address) = (name_of(id.machine()), self.dns.address_of(named_after));
         let options = Options {
             data_dir: name.clone().into(),
             node_id: id.0,
@@ -168,7 +193,9 @@ impl World {
             levels: Levels { highest, ..Levels::SUPPORTED },
         };
         let host = Host {
-            machine: number,
+            machine: number.into(),
+            is_twin: (number == TWIN).into(),
+            was_member: self.twin_was_member,
             id,
             address,
             dns: self.dns.clone(),
@@ -200,12 +227,15 @@ impl World {
             self.history.record(Event::Members { revision, members: members.clone() });
         }
         self.members = (revision, members);
+        self.follow_addresses(&all);
     }
 
     /// Ends the process of a machine at once.
     fn kill(&mut self, number: usize) {
         if let Some(process) = self.machines.get_mut(&number).and_then(|machine| machine.process.take()) {
-            self.history.record(Event::Down(process.host.id));
+            if number != TWIN {
+                self.history.record(Event::Down(process.host.id));
+            }
             process.kill();
         }
     }
@@ -233,6 +263,6 @@ impl World {
     /// The processes that answer calls.
     fn running(&mut self) -> impl Iterator<Item = &mut Process> {
         let processes = self.machines.values_mut().filter_map(|machine| machine.process.as_mut());
-        processes.filter(|process| process.consensus().is_some() && process.host.machine != TWIN)
+        processes.filter(|process| process.consensus().is_some() && process.host.machine() != TWIN)
     }
 }

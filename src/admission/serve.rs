@@ -15,6 +15,7 @@ use super::lookups::Lookups;
 use super::metrics::{DENIED, Denial, FAILED};
 use super::review::{Head, Review};
 use super::standing::UNREADABLE;
+use crate::blocking::blocking;
 use crate::documents::images::ImageRules;
 use crate::http::body::read_body;
 use crate::http::memory::Share;
@@ -78,7 +79,7 @@ pub(crate) async fn readyz(admission: Arc<Admission>) -> HttpResponse {
     }
     // Must check by itself: once this fails, the node receives no reviews that would update the result.
     let is_stale = admission.catch_up(PROBE_PATIENCE).await;
-    match web::block(move || admission.standing(is_stale).refusal).await {
+    match blocking(move || admission.standing(is_stale).refusal).await {
         Ok(None) => HttpResponse::Ok().body("ready\n"),
         Ok(Some(reason)) => HttpResponse::ServiceUnavailable().body(format!("{reason}\n")),
         Err(_) => HttpResponse::ServiceUnavailable().body("this node is stopping\n"),
@@ -160,7 +161,7 @@ async fn decide(
     let (lookups, is_stale) = Lookups::for_images(admission, images, patience).await;
     let admission = admission.clone();
     let review = body.clone();
-    let decided = web::block(move || {
+    let decided = blocking(move || {
         // This continues after a timeout, and the body uses memory until it ends.
         let _memory = memory;
         match admission.on_grounds(is_stale, &lookups, |grounds, _| answer(webhook, grounds, &review)) {
@@ -171,7 +172,11 @@ async fn decide(
             }
         }
     });
-    decided.await.unwrap_or_else(|_| (without_decision(webhook, &body, "this node is stopping"), None))
+    decided.await.unwrap_or_else(|error| {
+        let is_bug = matches!(error, flotilla_storage::StorageError::Panicked);
+        let reason = if is_bug { "internal error; see the node's log" } else { "this node is stopping" };
+        (without_decision(webhook, &body, reason), None)
+    })
 }
 
 /// The HTTP response. `unavailable` is why this node cannot decide anything.

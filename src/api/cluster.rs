@@ -1,8 +1,12 @@
-//! The state of the cluster, and upgrades to a new release.
+//! The state of the cluster, upgrades to a new release, and moves to new addresses.
+
+use std::collections::BTreeMap;
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::WholeState as _;
 use flotilla_storage::StorageError;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::repositories::{Sort, first_by};
@@ -24,7 +28,7 @@ const GROWTH_PART: u64 = 10;
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
-    routes.service(cluster).service(upgrade);
+    routes.service(cluster).service(upgrade).service(confirm_move);
 }
 
 /// Returns the state of the cluster, as this node sees it.
@@ -63,6 +67,25 @@ async fn upgrade(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     Ok(HttpResponse::NoContent().finish())
 }
 
+/// The nodes whose move was confirmed.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ConfirmedMove {
+    /// Their new peer addresses, by their names. Empty if no node was waiting.
+    pub(crate) nodes: BTreeMap<String, String>,
+}
+
+/// Confirms that the nodes with new peer addresses have moved, and are not copies of nodes that still run.
+#[utoipa::path(responses(
+    (status = 200, body = ConfirmedMove),
+    (status = 503, description = "A node also answers at its old address, or no majority of the voters can be found"),
+))]
+#[post("/api/v1/cluster/confirm-move")]
+async fn confirm_move(node: web::Data<Node>) -> Result<web::Json<ConfirmedMove>, HttpError> {
+    let confirmed = node.consensus.confirm_move().await;
+    let moved = confirmed.map_err(|reason| HttpError::unavailable(format!("cannot confirm the move: {reason}")))?;
+    Ok(web::Json(ConfirmedMove { nodes: moved.into_iter().map(|record| (record.name, record.peer_address)).collect() }))
+}
+
 /// The state of the cluster, as this node sees it.
 ///
 /// # Errors
@@ -74,6 +97,7 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
     let (raft, mut nodes) = (consensus.status(), health::members::members(consensus));
     let Health { problems, tasks, .. } = health::of_cluster(node, &mut nodes).await?;
     let (id, replicas) = (cluster_id.to_string(), consensus.fewest_replicas());
+    let replicas = node.settings.fewest_replicas().map_or(replicas, |weakest| weakest.min(replicas));
     let mut status =
         ClusterStatus { tasks, ..ClusterStatus::new(id, raft.term, raft.commit_index, nodes, problems, replicas) };
     status.counts_confirmed = status.verdict != Verdict::NoQuorum;

@@ -59,6 +59,28 @@ fn page(node: &Node) -> String {
     counter("raft_snapshots_built", "Snapshots built by this node", built);
     counter("raft_snapshots_sent", "Snapshots sent to followers", sent);
     counter("raft_snapshots_installed", "Snapshots installed from a leader", installed);
+    counter("panics", "Panics of this process, each of which is a bug", crate::log::panics());
+    let latencies = consensus.latencies();
+    for (name, help, latency) in [
+        ("raft_log_sync_duration", "Time to sync the log to the disk", &latencies.log_sync),
+        (
+            "raft_proposal_duration",
+            "Time from proposing a change until a majority has it and it is applied",
+            &latencies.proposal,
+        ),
+        (
+            "raft_read_barrier_duration",
+            "Time that a read waits until this node is known to be up to date",
+            &latencies.read_barrier,
+        ),
+        (
+            "blob_copy_duration",
+            "Time that a push waits for the copies on other nodes, after its last byte",
+            node.blobs.copy_times(),
+        ),
+    ] {
+        registry.register_with_unit(name, help, Unit::Seconds, latency.histogram());
+    }
     node.problems.register(&mut registry);
     node.guard.access().refusals().register(&mut registry);
     node.requests.register(&mut registry);

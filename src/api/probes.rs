@@ -56,6 +56,7 @@ async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
             none if none.is_empty() => "waiting for peers to create or join a cluster".into(),
             reason => reason,
         },
+        None if let Some(held) = node.consensus.why_held() => held.to_string(),
         None if !node.consensus.quorum_reachable() => "catching up: waiting for a quorum".into(),
         None => "catching up".into(),
     }))

@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::Blobs;
 use crate::peer_client::Seal;
+use crate::request_id;
 
 /// How many pieces may wait for one chain. All chains and the local writer share their bytes.
 const QUEUED_PIECES: usize = 4;
@@ -91,7 +92,7 @@ impl Chain {
         // Without a seal, the body ends with an error. That breaks the connection, so the node discards its copy.
         let end = sealed.clone().into_stream().filter_map(async |seal| seal.err());
         let body = ReceiverStream::new(queued).map(Ok).chain(end.map(|_| Err(ErrorKind::ConnectionAborted.into())));
-        let promise = tokio::spawn(async move {
+        let promise = tokio::spawn(request_id::keep(async move {
             let _room = room;
             let sent = blobs.peers().copy(&first, upload, &next, body, blobs.copy_stall()).await;
             let promised = match sent {
@@ -102,7 +103,7 @@ impl Chain {
             promised
                 .inspect_err(|error| tracing::warn!(%error, %upload, "gave up the copy of an upload on another node"))
                 .ok()
-        });
+        }));
         Some(Self { first: id, patience, pieces, seal, promise })
     }
 }

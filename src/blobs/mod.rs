@@ -27,7 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
 use flotilla_raft::{BlobCounts, Consensus, NodeId, Replicas};
-use flotilla_storage::{BlobStore, Digest, StorageError};
+use flotilla_storage::{BlobStore, Digest, Latency, StorageError};
 use futures::Stream;
 use futures::stream::BoxStream;
 use parking_lot::RwLock;
@@ -82,6 +82,7 @@ struct BlobsInner {
     copies: UploadCopies,
     claims: Claims,
     tally: Tally,
+    copy_times: Latency,
     /// The digests whose number of copies differs from the configuration.
     replicas: RwLock<Replicas>,
     suspected: broadcast::Sender<Digest>,
@@ -96,6 +97,7 @@ impl Blobs {
             copies: UploadCopies::new(config.max_uploads.saturating_mul(config.replicas)),
             claims: Claims::default(),
             tally: Tally::default(),
+            copy_times: Latency::default(),
             replicas: RwLock::default(),
             suspected: broadcast::Sender::new(SUSPECTED_MAX),
             consensus,
@@ -103,6 +105,11 @@ impl Blobs {
             config,
         };
         Self { inner: Arc::new(inner) }
+    }
+
+    /// How long pushes wait for the copies on other nodes.
+    pub(crate) fn copy_times(&self) -> &Latency {
+        &self.inner.copy_times
     }
 
     /// This node's id.

@@ -91,7 +91,21 @@ impl Blobs {
         if self.tally().is_held(digest) {
             tracing::warn!(%digest, "this node's copy of a blob is missing; fetching it again");
             self.tally().record(digest, size, Presence::Missing);
+            self.tally().note_vanished();
         }
+    }
+
+    /// Counts a blob that this node has held, if something else has deleted its file. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn note_if_vanished(&self, digest: &Digest) -> Result<(), StorageError> {
+        let is_gone = self.tally().is_held(digest) && matches!(self.disk().size(digest), Ok(None));
+        // Otherwise, it has just been collected.
+        if is_gone && self.consensus().registry().file_blob(digest)?.is_some() {
+            self.tally().note_vanished();
+        }
+        Ok(())
     }
 
     /// Streams this node's own copy. `None` if there is none, or with `only_checked`, if it has no checksums.

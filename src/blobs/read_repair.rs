@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::Blobs;
 use super::writer::StagingWriter;
 use crate::blocking::blocking;
+use crate::request_id;
 
 /// How many copies are fetched at a time, for repair and for clients together.
 const CLAIMS_MAX: usize = 8;
@@ -87,7 +88,7 @@ impl ReadRepair {
         };
         let (chunks, received) = mpsc::channel(QUEUED_CHUNKS);
         let blobs = blobs.clone();
-        tokio::spawn(async move {
+        tokio::spawn(request_id::keep(async move {
             match keep(&blobs, StagingWriter::new(staging), received, &digest, size).await {
                 Ok(true) => tracing::debug!(%digest, size, "kept a copy of a blob that was read from another node"),
                 Ok(false) => {}
@@ -96,7 +97,7 @@ impl ReadRepair {
                 }
             }
             drop(claim);
-        });
+        }));
         Some(Self { chunks: Some(chunks) })
     }
 

@@ -15,6 +15,7 @@ use super::placement;
 use super::{BlobError, Blobs};
 use crate::blocking::blocking;
 use crate::peer_client::PeerError;
+use crate::request_id;
 
 /// How long to keep trying to make copies while a majority is reachable.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -175,7 +176,10 @@ impl Replication {
         F: Future<Output = Result<Answer, E>>,
     {
         for _ in 0..ATTEMPTS {
-            self.wait().await?;
+            let began = Instant::now();
+            let copied = self.wait().await;
+            self.blobs.copy_times().observe(began.elapsed());
+            copied?;
             let answer = propose(self.body()).await?;
             match answer.result {
                 Err(Refusal::HoldersGone) => self.forget_gone(),
@@ -227,13 +231,13 @@ impl Replication {
             self.asked.push(peer.id);
             let (blobs, source) = (self.blobs.clone(), self.source.clone());
             let (digest, size) = (self.digest, self.size);
-            self.running.spawn(async move {
+            self.running.spawn(request_id::keep(async move {
                 let sent = blobs.send(&peer, &digest, size, source).await;
                 if let Err(error) = &sent {
                     tracing::warn!(%digest, %error, "cannot copy a blob to another node");
                 }
                 (peer.id, sent.ok())
-            });
+            }));
         }
     }
 

@@ -2,6 +2,7 @@
 //! removal.
 
 use std::collections::{HashMap, HashSet};
+use std::time::{Duration, Instant};
 
 use flotilla_raft::BlobCounts;
 use flotilla_storage::Digest;
@@ -9,6 +10,9 @@ use parking_lot::Mutex;
 
 /// How many missing and how many surplus blobs are listed. When a list is empty, a scan finds the next ones.
 const LISTED_MAX: usize = 20_000;
+
+/// How long vanished files are reported. A job that deletes them every night should be seen by day.
+const VANISHED_REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The result of looking for one blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +48,8 @@ struct State {
     listed_missing: HashMap<Digest, u64>,
     listed_surplus: HashSet<Digest>,
     compared: Compared,
+    /// How many files something else has deleted, and when the last one was noticed.
+    vanished: Option<(u64, Instant)>,
 }
 
 /// The revisions of the layout and of the settings that the last full comparison used.
@@ -128,6 +134,18 @@ impl Tally {
             }
             Presence::Elsewhere => state.forget(digest),
         }
+    }
+
+    /// Records that the file of a blob is gone, although this node has not deleted it.
+    pub(crate) fn note_vanished(&self) {
+        let count = self.vanished() + 1;
+        self.state.lock().vanished = Some((count, Instant::now()));
+    }
+
+    /// How many files have vanished, if the last one did so within a day.
+    pub(crate) fn vanished(&self) -> u64 {
+        let recent = self.state.lock().vanished.filter(|(_, last)| last.elapsed() < VANISHED_REPORTED_FOR);
+        recent.map_or(0, |(count, _)| count)
     }
 
     /// Records that a blob was made durable here. A blob that no repository names yet is counted later.

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -11,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use flotilla_raft::network::ConnectionFailure;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderValue, WARNING, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Client, ClientBuilder, Method, Request, RequestBuilder, Response, StatusCode, Url};
@@ -344,7 +344,7 @@ impl Node {
                 Err(error) => {
                     silent.push(format!("{} ({})", url.as_str().trim_end_matches('/'), cause(&error)));
                     // Changes are only sent again if they did not reach a node.
-                    if !is_read && !error.is_connect() && !is_other_protocol(&error) {
+                    if !is_read && !error.is_connect() && ConnectionFailure::of(&error) != ConnectionFailure::NotHttp {
                         unready = None;
                         break;
                     }
@@ -416,38 +416,19 @@ fn joined(url: &Url, path: &str) -> anyhow::Result<Url> {
     Ok(format!("{}{path}", url.as_str().trim_end_matches('/')).parse()?)
 }
 
-/// Whether the port did not understand the request: it uses HTTPS, or is the peer port.
-fn is_other_protocol(error: &reqwest::Error) -> bool {
-    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
-    causes.last().is_some_and(|cause| cause.to_string().contains("invalid HTTP version"))
-}
-
-/// The cause of a failed request, such as `connection refused`.
+/// The cause of a failed request, such as `connection refused`, with what to do about it.
 fn cause(error: &reqwest::Error) -> String {
-    if error.is_timeout() {
-        return "timed out".to_owned();
-    }
-    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
-    let system = causes.clone().filter_map(|cause| cause.downcast_ref::<std::io::Error>());
-    let is_clear = |kind: &ErrorKind| *kind != ErrorKind::Other && kind.to_string() != "uncategorized error";
-    if let Some(kind) = system.map(std::io::Error::kind).find(is_clear) {
-        return kind.to_string();
-    }
-    let cause = causes.last().map_or_else(|| error.to_string(), ToString::to_string);
-    match cause.as_str() {
-        cause if cause.contains("InvalidContentType") => "it does not use HTTPS".to_owned(),
-        cause if cause.contains("UnknownIssuer") || cause.contains("BadSignature") => {
-            "its certificate is not from a known authority: name the authority with --node-ca or FLOTILLA_CA".to_owned()
-        }
-        cause if cause.contains("certificate expired") => {
-            format!("{cause}: replace the files in `tls.cert` and `tls.key`")
-        }
-        cause if cause.contains("not valid for") => {
-            format!("{cause}: use one of its names, or add this one to `tls.names`")
-        }
-        cause if cause.contains("invalid HTTP version") => "it uses HTTPS, or is the peer port".to_owned(),
-        _ => cause,
-    }
+    let failure = ConnectionFailure::of(error);
+    let advice = match failure {
+        ConnectionFailure::UnknownAuthority => ": name the authority with --node-ca or FLOTILLA_CA",
+        ConnectionFailure::Expired(_) => ": check the clock, or replace the files in `tls.cert` and `tls.key`",
+        ConnectionFailure::WrongName(_) => ": use one of its names, or add this one to `tls.names`",
+        ConnectionFailure::NotHttps => ": try http://",
+        ConnectionFailure::NotHttp => ": it uses HTTPS, or is the peer port",
+        ConnectionFailure::Handshake(_) => ": is this the peer port?",
+        _ => "",
+    };
+    format!("{failure}{advice}")
 }
 
 /// Why a request failed.

@@ -1,24 +1,30 @@
 //! `flotilla check-config`: the settings in effect, with their sources.
 
+mod warnings;
+
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use flotilla_storage::data_dir;
 use rustix::fs::{Access, access};
 
 use super::input;
 use super::output::{complain, say};
-use crate::config::{Config, Flags, LEFT_OUT, Loaded};
+use crate::config::{Config, Flags, Loaded, TlsFiles};
 use crate::documents;
+use crate::health::of_node::certificate_name;
 use crate::http::certificate::{CertificateSource, PortCertificate};
 use crate::secret::ClusterSecret;
+use crate::timestamp::{expiry, now};
 
 /// Check a configuration and print it as TOML, with the source of each value.
 ///
-/// Takes the same options as `serve`, and also checks the files that they refer to. Exit status: 2 if a node would
-/// not start with this configuration, or if a value cannot do what it says; otherwise 0.
+/// Takes the same options as `serve`, and also checks the files that they refer to. It warns of names that do not resolve and
+/// of low limits, so run it on the node's machine, as its user. Exit status: 2 if a node would not start with this
+/// configuration, or if a value cannot do what it says; otherwise 0.
 #[derive(Debug, clap::Args)]
 pub(super) struct CheckConfig {
     #[command(flatten)]
@@ -37,9 +43,10 @@ impl CheckConfig {
             complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));
         }
         loaded.config.flaws.iter().for_each(complain);
-        if loaded.config.is_left_out() {
-            complain(format_args!("warning: peers ({}): {LEFT_OUT}", loaded.origin("peers")));
+        for (key, warning) in warnings::of_settings(&loaded) {
+            complain(format_args!("warning: {key} ({}): {warning}", loaded.origin(key)));
         }
+        warnings::of_system().iter().for_each(|warning| complain(format_args!("warning: {warning}")));
         Ok(if problems.is_empty() && loaded.config.flaws.is_empty() {
             ExitCode::SUCCESS
         } else {
@@ -54,17 +61,32 @@ fn problems(config: &Config) -> Vec<(&'static str, anyhow::Error)> {
         ("data_dir", check_data_dir(&config.data_dir)),
         ("kubeconfig", config.kubeconfig.as_deref().map_or(Ok(()), readable)),
         ("secret_file", ClusterSecret::check(config)),
-        (
-            "admission.tls_cert",
-            config.admission.tls().map_or(Ok(()), |tls| PortCertificate::load(CertificateSource::Files(tls)).map(drop)),
-        ),
-        (
-            "tls.cert",
-            config.tls.files().map_or(Ok(()), |tls| PortCertificate::load(CertificateSource::Files(tls)).map(drop)),
-        ),
+        ("admission.tls_cert", config.admission.tls().map_or(Ok(()), |files| load_current(files).map(drop))),
+        ("tls.cert", config.tls.files().map_or(Ok(()), |files| check_names(config, &load_current(files)?))),
+        ("tls.names", check_issued(config)),
         ("admission.policies", config.admission.policies.as_deref().map_or(Ok(()), check_policies)),
     ];
     checks.into_iter().filter_map(|(key, checked)| Some((key, checked.err()?))).collect()
+}
+
+/// Loads a certificate that clients would accept now.
+fn load_current(files: TlsFiles) -> anyhow::Result<PortCertificate> {
+    let certificate = PortCertificate::load(CertificateSource::Files(files))?;
+    let ends = Duration::from_secs(certificate.ends_at());
+    ensure!(ends.is_zero() || ends > now(), "the certificate {}: replace its files", expiry(ends));
+    Ok(certificate)
+}
+
+fn check_names(config: &Config, certificate: &PortCertificate) -> anyhow::Result<()> {
+    let problem = certificate_name(config, certificate).filter(|_| config.tls.enabled);
+    problem.map_or(Ok(()), |problem| Err(anyhow!("{}. {}", problem.message, problem.remedy)))
+}
+
+/// Issues the certificate as a start would. A secret that is missing or damaged is reported by itself.
+fn check_issued(config: &Config) -> anyhow::Result<()> {
+    let secret = ClusterSecret::read(&config.secret_file).ok();
+    let Some(secret) = secret.filter(|_| config.tls.enabled && config.tls.files().is_none()) else { return Ok(()) };
+    check_names(config, &PortCertificate::load(CertificateSource::Authority(secret, config.tls.names.clone()))?)
 }
 
 /// Checks that a node can use the directory, without creating it.

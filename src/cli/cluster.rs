@@ -12,6 +12,7 @@ use super::data_dir::AtNextStart;
 use super::node::Decommission;
 use super::output::say;
 use super::status::Status;
+use crate::api::cluster::ConfirmedMove;
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::cluster::recovery::StartRequest;
 use crate::kubernetes::Installation;
@@ -23,13 +24,18 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The highest number of a pod whose volume may be deleted. The Role in the Helm chart lists them.
 const LAST_POD: usize = 20;
 
-/// Show the state of the cluster, complete an upgrade, change its size in Kubernetes, or recover from a lost majority
+/// Show the state of the cluster, complete an upgrade or a move, change its size in Kubernetes, or recover from a lost majority
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Cluster {
     Status(Status),
     Resize(Resize),
     /// Complete the upgrade to a new release now instead of after a day. After that, no node can go back to the previous release
     Upgrade(Node),
+    /// Confirm that half of the nodes or more have moved to new peer addresses, so that no leader can vouch for them.
+    ///
+    /// Run this once, with the URL of any node. Make sure first that nothing runs at the old addresses, or can start there again.
+    /// The command checks that as far as the nodes can reach these addresses. Otherwise, there would be two clusters.
+    ConfirmMove(Node),
     Recover(Recover),
 }
 
@@ -48,12 +54,30 @@ impl Cluster {
                 say(format_args!("The upgrade is complete."));
                 Ok(ExitCode::SUCCESS)
             }
+            Self::ConfirmMove(node) => {
+                api::run(confirm_move(node))?;
+                Ok(ExitCode::SUCCESS)
+            }
             Self::Recover(recover) => {
                 api::run(recover.run())?;
                 Ok(ExitCode::SUCCESS)
             }
         }
     }
+}
+
+async fn confirm_move(node: Node) -> anyhow::Result<()> {
+    let response = node.send(Method::POST, "/api/v1/cluster/confirm-move", |request| request).await?;
+    let ConfirmedMove { nodes } = response.json().await?;
+    for (name, address) in &nodes {
+        say(format_args!("{name} has moved to {address}."));
+    }
+    if nodes.is_empty() {
+        say("No node waits for a confirmation.");
+    } else {
+        say("The cluster records this within seconds: `flotilla status --wait 10m` waits for it.");
+    }
+    Ok(())
 }
 
 /// Continue with one node after a majority was lost for good.

@@ -1,15 +1,13 @@
 //! `flotilla serve`: runs one node until SIGTERM.
 
-use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tracing_subscriber::EnvFilter;
 
 use super::input;
-use crate::config::{Config, Flags, LogFormat};
-use crate::lifecycle;
+use crate::config::Flags;
+use crate::{lifecycle, log};
 
 /// How long a node that has stopped waits for its threads. One that looks up a name may hang for a minute if DNS is down.
 const THREADS_END_WITHIN: Duration = Duration::from_secs(2);
@@ -29,7 +27,7 @@ impl Serve {
             Ok(loaded) => loaded.config,
             Err(exit) => return Ok(exit),
         };
-        start_log(&config)?;
+        log::start(&config)?;
         // With only one thread, a slow task would delay the heartbeats.
         let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -46,23 +44,4 @@ impl Serve {
         }
         Ok(ExitCode::SUCCESS)
     }
-}
-
-/// Hides log lines that need no action: openraft logs every heartbeat that a stopped node misses and every call that
-/// arrives while this one stops, and actix its threads and every client that tries TLS first. A filter that names these
-/// targets shows them anyway. `info,flotilla::requests=info` logs every request.
-const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off,\
-                     actix_server=warn,actix_http::h1::dispatcher=off,flotilla::requests=off";
-
-fn start_log(config: &Config) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(format!("{QUIET},{}", config.log_level)).context("log_level")?;
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal());
-    let started = match config.log_format {
-        LogFormat::Text => log.try_init(),
-        LogFormat::Json => log.json().try_init(),
-    };
-    started.map_err(|error| anyhow::anyhow!("cannot start the log: {error}"))
 }

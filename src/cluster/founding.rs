@@ -14,6 +14,16 @@ const ASK_EACH: Duration = Duration::from_millis(500);
 /// How long a node may wait for the same reason before this is reported to Kubernetes.
 const REPORTED_AFTER: Duration = Duration::from_secs(30);
 
+/// Returns once a node that has moved may take part. The problem `move_waiting` says what it waits for.
+pub(crate) async fn wait_while_held(consensus: &Consensus) {
+    if consensus.is_held() {
+        tracing::info!(peer_address = consensus.record().peer_address, "this node has a new address; announcing it");
+    }
+    while consensus.is_held() {
+        tokio::time::sleep(ASK_EACH).await;
+    }
+}
+
 /// Brings an empty node into a cluster. Returns at once if the node already has a log.
 pub(crate) async fn join_or_found(
     consensus: &Consensus,

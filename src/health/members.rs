@@ -15,6 +15,9 @@ pub(crate) struct NodeStatus {
     pub(crate) name: String,
     /// Its URL for clients.
     pub(crate) url: String,
+    /// The address at which other nodes look for it. Missing before release 0.14.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) peer_address: String,
     /// Its role in Raft.
     pub(crate) role: Role,
     /// Why a learner has no vote yet.
@@ -22,6 +25,12 @@ pub(crate) struct NodeStatus {
     pub(crate) waits_for: Option<String>,
     /// Whether the node that responded can reach it.
     pub(crate) reachable: bool,
+    /// Why it cannot be reached, such as `connection refused`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unreachable_because: Option<String>,
+    /// What to do about that. Clients find it in the problem.
+    #[serde(skip)]
+    pub(crate) remedy: Option<String>,
     /// Whether its disk is an older copy that lacks changes which the node had confirmed. It does not count until it is
     /// rebuilt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -133,6 +142,7 @@ pub(crate) fn voters_to_spare(nodes: &[NodeStatus]) -> Option<usize> {
 
 fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, commit_index: u64) -> NodeStatus {
     let pong = consensus.pong_of(member.id);
+    let absence = consensus.absence_of(member).filter(|_| pong.is_none());
     let role = match member.voter {
         true if leader == Some(member.id) => Role::Leader,
         true => Role::Follower,
@@ -142,6 +152,9 @@ fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, c
         id: node_id_text(member.id),
         name: member.record.name.clone(),
         url: member.record.url.clone(),
+        peer_address: member.record.peer_address.clone(),
+        remedy: absence.as_ref().map(|absence| absence.remedy.to_owned()),
+        unreachable_because: absence.map(|absence| absence.reason),
         role,
         waits_for: consensus.waits_for(member),
         reachable: pong.is_some(),

@@ -2,7 +2,8 @@
 
 pub(crate) mod members;
 pub(crate) mod of_members;
-mod of_node;
+pub(crate) mod of_node;
+mod of_speed;
 mod of_state;
 mod of_storage;
 pub(crate) mod tasks;
@@ -100,7 +101,8 @@ pub(crate) async fn of_cluster(node: &Data<Node>, nodes: &mut [NodeStatus]) -> R
             }
         }
     }
-    problems.sort_by_key(|problem| !problem.degrades);
+    // A move explains why the others do not answer.
+    problems.sort_by_key(|problem| (!problem.is(ProblemKind::MoveWaiting), !problem.degrades));
     tasks.sort_by(|one, other| (&one.name, &one.node).cmp(&(&other.name, &other.node)));
     Ok(Health { problems, tasks, blobs: None })
 }
@@ -116,7 +118,9 @@ async fn own_blobs(node: &Node) -> Option<Blobs> {
 
 async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, StorageError> {
     node.guard.access().refresh().await?;
-    let (node, of_members) = (node.clone(), of_members::of_members(nodes));
+    node.settings.refresh(&node.consensus, &node.peers, &node.config).await;
+    let (node, mut of_members) = (node.clone(), of_members::of_members(nodes));
+    of_members.extend(node.settings.problems(&node.consensus.members()));
     blocking(move || Ok([of_members, of_node::of_node(&node), of_state::of_state(&node)?].concat())).await?
 }
 

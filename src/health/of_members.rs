@@ -17,7 +17,8 @@ pub(crate) fn of_members(nodes: &[NodeStatus]) -> Vec<Problem> {
     let mut found = Vec::new();
     if !nodes.is_empty() && voters_to_spare(nodes).is_none() {
         let message = "there is no leader with a majority of the voters, so nothing can be written";
-        let remedy = "Start the unreachable nodes. If they are lost for good, see `flotilla cluster recover --help`";
+        let remedy =
+            "Bring back the unreachable nodes. Only if they are lost for good, see `flotilla cluster recover --help`";
         found.push(Problem::new(ProblemKind::NoQuorum, "", message, remedy).degrading());
     }
     for node in nodes {
@@ -65,8 +66,8 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
         let remedy = "Run `flotilla node rebuild` on its machine, and restart it".to_owned();
         (ProblemKind::DiskLost, "lost data, because its disk is an older copy", remedy)
     } else if !node.reachable {
-        let mut remedy =
-            "Start it, or check the network. Keep its data: it may have the only copy of images".to_owned();
+        let first = node.remedy.as_deref().unwrap_or("Start it, or check the network");
+        let mut remedy = format!("{first}. Keep its data: it may have the only copy of images");
         if voters_to_spare(nodes).is_some() {
             remedy += &format!(
                 ". If its disk is lost, start a new node with its name and run `flotilla node replace {name}`, or shrink \
@@ -77,7 +78,9 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
     } else {
         return None;
     };
-    Some(Problem::new(kind, name, format!("{name} {what}"), remedy))
+    let reason = node.unreachable_because.as_ref().filter(|_| kind == ProblemKind::NodeAway);
+    let reason = reason.map_or(String::new(), |reason| format!(" at {}: {reason}", node.peer_address));
+    Some(Problem::new(kind, name, format!("{name} {what}{reason}"), remedy))
 }
 
 /// The problem of a node that lacks blobs, or may do so.

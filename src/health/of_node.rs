@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use super::of_speed::of_speed;
 use super::of_storage::of_storage;
 use super::{EXPIRES_SOON, tasks};
 use crate::audit::AuditLog;
+use crate::config::Config;
 use crate::http::certificate::PortCertificate;
 use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
@@ -15,11 +17,15 @@ const DNS_FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
 
 /// The problems of this node. Blocks.
 pub(super) fn of_node(node: &Node) -> Vec<Problem> {
-    let mut found: Vec<_> = [stopping(node), audit(node), damage(node), certificate_name(node), admission(node)]
-        .into_iter()
-        .flatten()
-        .collect();
+    let mut found: Vec<_> =
+        [stopping(node), moved(node), audit(node), damage(node), vanished(node), panicked(node), admission(node)]
+            .into_iter()
+            .flatten()
+            .collect();
     found.extend(of_storage(node));
+    found.extend(of_speed(node));
+    found
+        .extend(node.certificates.clients.as_ref().and_then(|certificate| certificate_name(&node.config, certificate)));
     for (setting, certificate) in
         [("tls.cert", &node.certificates.clients), ("admission.tls_cert", &node.certificates.webhooks)]
     {
@@ -48,6 +54,39 @@ fn stopping(node: &Node) -> Option<Problem> {
             ..Problem::new(ProblemKind::NodeAway, &node.config.name, "the node is stopping", remedy)
         }
     })
+}
+
+fn moved(node: &Node) -> Option<Problem> {
+    let (consensus, name) = (&node.consensus, &node.config.name);
+    if let Some(held) = consensus.why_held() {
+        return Some(Problem::new(ProblemKind::MoveWaiting, name, held.reason, held.remedy).degrading());
+    }
+    let message =
+        format!("the cluster keeps the former name and URL of this node: {}", consensus.why_record_is_refused()?);
+    Some(Problem::new(ProblemKind::SettingIneffective, "name", message, "Correct that, and restart the node"))
+}
+
+fn vanished(node: &Node) -> Option<Problem> {
+    let message = match node.blobs.tally().vanished() {
+        0 => return None,
+        1 => "1 blob file has disappeared from the disk".to_owned(),
+        more => format!("{more} blob files have disappeared from the disk"),
+    };
+    let remedy = format!(
+        "The node copies what other nodes have. Find out what deletes files in {}, such as a cleanup job or a virus scanner",
+        node.config.data_dir.join("blobs").display()
+    );
+    Some(Problem::new(ProblemKind::FilesVanished, &node.config.name, message, remedy))
+}
+
+fn panicked(node: &Node) -> Option<Problem> {
+    let message = match crate::log::panics() {
+        0 => return None,
+        1 => "the node has panicked once since its start".to_owned(),
+        more => format!("the node has panicked {more} times since its start"),
+    };
+    let remedy = "Report the lines with `panicked` in its log as a bug";
+    Some(Problem::new(ProblemKind::Panicked, &node.config.name, message, remedy))
 }
 
 fn audit(node: &Node) -> Option<Problem> {
@@ -136,8 +175,8 @@ fn certificate_expiry(setting: &str, certificate: &PortCertificate) -> Option<Pr
     })
 }
 
-fn certificate_name(node: &Node) -> Option<Problem> {
-    let (config, certificate) = (&node.config, node.certificates.clients.as_ref()?);
+/// The problem of a certificate for the client port that lacks a configured name.
+pub(crate) fn certificate_name(config: &Config, certificate: &PortCertificate) -> Option<Problem> {
     let (mut names, remedy) = match config.tls.files() {
         // Clients use the name of a Service or a proxy, which the node does not know.
         Some(_) if config.kubernetes_release.is_some() || !config.trusted_proxies.is_empty() => return None,

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
+use crate::timestamp::duration;
 
 /// A task is a problem once its rounds have failed for this long. A single round fails in every election.
 const FAILING_FOR: Duration = Duration::from_secs(5);
@@ -50,9 +51,14 @@ pub(crate) fn has_just_started(tasks: &[TaskStatus], node: &str) -> bool {
         || ready.duration_since(counted).is_ok_and(|before| before <= COUNTED_AFTER)
 }
 
-/// The tasks that keep failing. Without a quorum many do, which tells nothing new.
+/// The tasks that keep failing or hang. Without a quorum many do, which tells nothing new.
 pub(super) fn failing(node: &Node) -> impl Iterator<Item = Problem> {
     records(node).filter(|_| node.consensus.quorum_reachable()).filter_map(|(name, record)| {
+        if let Some(taken) = record.hangs_for() {
+            let message = format!("the task \"{name}\" hangs: it has been busy for {}", duration(taken));
+            let remedy = "Check the disk and the mounts of this node, and its log. If they are fine, restart it, and report a bug";
+            return Some(Problem::new(ProblemKind::TaskFailing, name, message, remedy));
+        }
         let (last, error) = record.last_error?;
         let is_lasting = record.has_crashed || last.duration_since(record.failing_since?).ok()? >= FAILING_FOR;
         let remedy = "Fix the cause. `flotilla status --tasks` shows when the task last succeeded";

@@ -17,7 +17,7 @@ use super::{checked, decimal};
 use crate::access::LoginError;
 use crate::blobs::BlobError;
 use crate::blocking::blocking;
-use crate::http::request_id;
+use crate::request_id;
 
 /// The specification's error codes that this registry uses, and two of its own: `UNAVAILABLE` and `UNKNOWN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -337,6 +337,10 @@ impl From<StorageError> for HttpError {
                 "this node's disk is nearly full, or its storage limit is reached; pulls still work",
             );
         }
+        // It is in the log already.
+        if matches!(error, StorageError::Panicked) {
+            return Self::internal();
+        }
         if error.is_out_of_files() {
             tracing::warn!(%error, "refused a request because too many files are open");
             return Self::unavailable("this node has too many open files and connections");
@@ -397,13 +401,17 @@ fn outcome_unknown() -> HttpError {
 /// [`blocking`] for handlers.
 ///
 /// # Errors
-/// Those of the work; 503 while the node is stopping.
+/// Those of the work; 500 if it panics; 503 while the node is stopping.
 pub(crate) async fn blocking_http<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, HttpError>
 where
     T: Send + 'static,
     E: Into<HttpError> + Send + 'static,
 {
-    blocking(work).await.map_err(|_| stopping())?.map_err(Into::into)
+    match blocking(work).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(StorageError::Closed) => Err(stopping()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn stopping() -> HttpError {
@@ -475,6 +483,12 @@ mod tests {
             assert!(error.message().contains(advice), "{error}");
             assert_eq!(body(error).await["errors"][0]["code"], "DENIED");
         }
+    }
+
+    #[tokio::test]
+    async fn a_panic_on_another_thread_is_an_internal_error_and_not_a_stop() {
+        let error = blocking_http::<(), HttpError>(|| panic!("on purpose")).await.unwrap_err();
+        assert_eq!(error.status_code(), StatusCode::INTERNAL_SERVER_ERROR);
     }
 
     #[test]

@@ -27,12 +27,12 @@ use super::mirror::Mirror;
 use super::origin::Origins;
 use super::readiness::Readiness;
 use super::record::{Audited, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
-use super::request_id;
 use super::route::{Answers, Route, is_page};
 use crate::access::{Access, Client, LoginError, OPERATOR, Reason, credentials, decode_basic, token};
 use crate::audit::AuditLog;
 use crate::config::{Auth, Config};
 use crate::documents::access::Permission;
+use crate::request_id;
 
 /// docker recognises a registry by this header.
 const DOCKER_DISTRIBUTION_API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
@@ -374,14 +374,17 @@ impl Guard {
         self.check_membership()?;
         // This node's state may be older than what it returned before its restart.
         if !self.readiness.is_started() {
-            return Err(not_ready("this node has just started and is still catching up"));
+            let held = self.consensus.why_held().map(|held| held.to_string());
+            return Err(not_ready(held.as_deref().unwrap_or("this node has just started and is still catching up")));
         }
         Ok(())
     }
 
     fn check_membership(&self) -> Result<(), HttpError> {
         if self.consensus.members().is_empty() {
-            return Err(not_ready("this node is not in a cluster yet: it is waiting for its peers"));
+            let reason = Some(self.readiness.waits_for()).filter(|reason| !reason.is_empty());
+            let reason = reason.as_deref().unwrap_or("it is waiting for its peers");
+            return Err(not_ready(&format!("this node is not in a cluster yet: {reason}")));
         }
         Ok(())
     }
@@ -413,7 +416,7 @@ pub(crate) async fn guard(
     let origin = guard.origins.allowed(request.headers());
     let (is_head, is_oci) = (request.method() == Method::HEAD, request.path().starts_with("/v2"));
     let names_cluster = request.path() == "/startupz" && guard.access.is_required();
-    let span = tracing::debug_span!("request", method = %request.method(), path = request.uri().path(), id = ?id);
+    let span = tracing::debug_span!("request", method = %request.method(), path = request.uri().path());
 
     let answered = async {
         if let Some(answer) = guard.origins.preflight(request.method(), request.headers()) {
@@ -430,7 +433,7 @@ pub(crate) async fn guard(
         answer = strip_body(answer);
     }
     let headers = answer.headers_mut();
-    headers.insert(request_id::X_REQUEST_ID, id);
+    headers.insert(request_id::X_REQUEST_ID, id.clone());
     // Nothing that clients pushed is a web page, whatever type they gave it.
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox"));
@@ -461,6 +464,7 @@ pub(crate) async fn guard(
     let answer = answer.map_body(|_, body| ResponseBody {
         body,
         rest: Bytes::new(),
+        id,
         in_flight,
         record: Some(record),
         _request: None,
@@ -495,10 +499,7 @@ async fn handle(
             let foreign = answer.error().and_then(HttpError::of_framework);
             (request, foreign.map_or(answer, |error| error.error_response()))
         }
-        Err(_) => {
-            tracing::error!("a handler panicked");
-            (None, HttpError::internal().error_response())
-        }
+        Err(_) => (None, HttpError::internal().error_response()),
     }
 }
 
@@ -513,8 +514,22 @@ pub(crate) async fn keep_body(
     let kept = RequestBody::of(&mut request, in_flight.clone());
     let actor = request.headers().get(FLOTILLA_ACTOR).and_then(|actor| std::str::from_utf8(actor.as_bytes()).ok());
     let actor = actor.unwrap_or_default().into();
-    let answer = request_id::with(request_id::of(&request), actor::on_behalf_of(actor, next(request))).await?;
-    Ok(answer.map_body(|_, body| ResponseBody { body, rest: Bytes::new(), in_flight, record: None, _request: kept }))
+    let id = request_id::of(&request);
+    let answer = contain(id.clone(), actor::on_behalf_of(actor, next(request))).await?;
+    Ok(answer.map_body(|_, body| ResponseBody {
+        body,
+        rest: Bytes::new(),
+        id,
+        in_flight,
+        record: None,
+        _request: kept,
+    }))
+}
+
+/// Handles a request of the peer port or the webhooks under its id, and answers a panic with 500.
+pub(crate) async fn contain<T>(id: HeaderValue, handled: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let caught = AssertUnwindSafe(handled).catch_unwind();
+    request_id::with(id, async { caught.await.unwrap_or_else(|_| Err(HttpError::internal().into())) }).await
 }
 
 /// Removes the body from a response to HEAD, but keeps its length.

@@ -13,7 +13,6 @@ mod origin;
 pub(crate) mod readiness;
 pub(crate) mod record;
 pub(crate) mod request;
-pub(crate) mod request_id;
 pub(crate) mod revision;
 pub(crate) mod route;
 pub(crate) mod view;

@@ -33,6 +33,7 @@ use super::route::{MANIFEST, is_page};
 use crate::access::{Client, Reason};
 use crate::audit::{AuditLog, AuditRecord};
 use crate::documents::access::ANONYMOUS;
+use crate::request_id;
 use crate::timestamp::{now, rfc3339};
 
 /// The beginning of a text that a client chose.
@@ -306,6 +307,8 @@ pub(crate) struct ResponseBody {
     pub(super) body: BoxBody,
     /// The rest of the last piece.
     pub(super) rest: Bytes,
+    /// The id of the request, for what is logged while the body is read.
+    pub(super) id: HeaderValue,
     pub(super) in_flight: Option<Rc<InFlight>>,
     pub(super) record: Option<Record>,
     pub(super) _request: Option<RequestBody>,
@@ -320,7 +323,7 @@ impl MessageBody for ResponseBody {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
         if self.rest.is_empty() {
-            match ready!(Pin::new(&mut self.body).poll_next(context)) {
+            match ready!(request_id::during(Some(self.id.clone()), || Pin::new(&mut self.body).poll_next(context))) {
                 Some(Ok(piece)) => self.rest = piece,
                 ended => return Poll::Ready(ended),
             }

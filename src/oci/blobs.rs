@@ -17,6 +17,7 @@ use crate::http::record::HandlerNotes;
 use crate::http::request::query;
 use crate::http::view::{Repository, View};
 use crate::http::{checked, decimal};
+use crate::request_id;
 
 /// The most touches that may run in the background. Beyond that, a later `HEAD` of the same blob has to do it.
 static TOUCHES: Semaphore = Semaphore::const_new(64);
@@ -42,10 +43,10 @@ pub(crate) async fn get(
         && let Some(touch) = touch(oci, repository.name(), &digest, &link)
         && let Ok(turn) = TOUCHES.try_acquire()
     {
-        tokio::spawn(actor::on_behalf_of(actor::current(), async move {
+        tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), async move {
             touch.await;
             drop(turn);
-        }));
+        })));
     }
     let mut answer = HttpResponse::Ok();
     answer.insert_header((FLOTILLA_REVISION, decimal(link.revision)));

@@ -47,6 +47,6 @@ fn answer(result: Result<Vec<u8>, ServeError>) -> HttpResponse {
 fn status(problem: &ServeError) -> StatusCode {
     match problem {
         ServeError::Unreadable(_) => StatusCode::BAD_REQUEST,
-        ServeError::Stopped(_) => StatusCode::SERVICE_UNAVAILABLE,
+        ServeError::Stopped(_) | ServeError::Held => StatusCode::SERVICE_UNAVAILABLE,
     }
 }

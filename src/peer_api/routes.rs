@@ -14,7 +14,7 @@ use crate::http::request::query;
 use crate::node::Node;
 use crate::peer_client::COUNT_HEADER;
 use crate::upstream::serve as upstream;
-use crate::{api, health, oci};
+use crate::{api, cluster, health, oci};
 
 /// Registers the routes.
 pub(crate) fn routes(routes: &mut ServiceConfig) {
@@ -51,6 +51,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/pulls", post().to(report_pulls))
         .route("/peer/v1/audit", get().to(audit))
         .route("/peer/v1/health", get().to(own_health))
+        .route("/peer/v1/settings", get().to(settings))
         .route("/peer/v1/report", get().to(report));
 }
 
@@ -85,6 +86,10 @@ async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {
 
 async fn report(node: Data<Node>) -> impl Responder {
     api::report::own(&node).await.map(Json)
+}
+
+async fn settings(node: Data<Node>) -> impl Responder {
+    Json(cluster::settings::shared(&node.config))
 }
 
 async fn own_health(node: Data<Node>, request: HttpRequest) -> Result<impl Responder, HttpError> {

@@ -28,6 +28,8 @@ kinds! {
     NodeAway = "node_away",
     /// A node came back with an empty disk, or with an older copy of it.
     DiskLost = "disk_lost",
+    /// A node has a new `peer_advertise`, and waits for the leader or for an operator.
+    MoveWaiting = "move_waiting",
     /// A voter is more than 1,000 log entries behind.
     NodeBehind = "node_behind",
     /// A node lacks blobs that it should have.
@@ -48,6 +50,12 @@ kinds! {
     SharedDiskLow = "shared_disk_low",
     /// A node has found damaged blob files since its last scrub began.
     DamageFound = "damage_found",
+    /// In the last day, blob files have disappeared that the node did not delete.
+    FilesVanished = "files_vanished",
+    /// Syncs of the log take so long that elections may fail.
+    DiskSlow = "disk_slow",
+    /// Another node takes longer to answer than the interval of heartbeats.
+    LinkSlow = "link_slow",
     /// An upstream does not answer, or refuses this registry.
     UpstreamFailing = "upstream_failing",
     /// An upstream limits the requests of this registry.
@@ -82,7 +90,11 @@ kinds! {
     ClockDiffers = "clock_differs",
     /// The nodes do not all have the same secret file.
     SecretsDiffer = "secrets_differ",
-    /// A background task keeps failing.
+    /// The nodes have different values for a setting on which a promise depends.
+    SettingsDiffer = "settings_differ",
+    /// A node has panicked since its start.
+    Panicked = "panicked",
+    /// A background task keeps failing, or hangs.
     TaskFailing = "task_failing",
     /// An upgrade is not complete, so nodes can still go back.
     UpgradeWaiting = "upgrade_waiting",

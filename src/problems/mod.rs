@@ -103,6 +103,7 @@ impl Problems {
     pub(crate) fn update(&self, found: Vec<Problem>, now: Instant) {
         use ProblemKind::{ClockDiffers, FailoverSlow, PodCutOff, PodsUnchecked, SecretsDiffer, UpgradeWaiting};
         use ProblemKind::{CopiesMissing, CopiesUnchecked, LoginsRefused, NoQuorum, NodeAway, NodeBehind};
+        use ProblemKind::{DiskSlow, LinkSlow, MoveWaiting, SettingsDiffer};
         let passing = [
             NoQuorum,
             NodeAway,
@@ -114,6 +115,10 @@ impl Problems {
             PodCutOff,
             ClockDiffers,
             SecretsDiffer,
+            SettingsDiffer,
+            MoveWaiting,
+            DiskSlow,
+            LinkSlow,
             UpgradeWaiting,
         ];
         let found = self.dated(found);

@@ -43,6 +43,11 @@ pub(crate) struct RemoteError {
 }
 
 impl RemoteError {
+    /// The work for a request has panicked.
+    pub(crate) fn panicked() -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the node's log")
+    }
+
     pub(crate) fn new(status: impl Into<u16>, message: impl Into<String>) -> Self {
         Self { status: status.into(), message: message.into(), ..Self::default() }
     }

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_raft::network::ConnectionFailure;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use reqwest::header::{AsHeaderName, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
@@ -81,17 +82,18 @@ pub(super) fn refused(answer: &Response, upstream: &Upstream, repository: &str) 
 /// The error of a request that got no response.
 pub(super) fn unreachable(upstream: &Upstream, error: reqwest::Error) -> RemoteError {
     // Without a connection, the cause may be the network of this node. Otherwise, other nodes would not get an answer either.
-    let (is_of_node, reason) = (error.is_connect(), causes(error));
-    // What rustls says if the response is not TLS.
-    if reason.contains("InvalidContentType") {
+    let address = error.url().map(|url| url.origin().ascii_serialization()).unwrap_or_default();
+    let (is_of_node, failure) = (error.is_connect(), ConnectionFailure::of(&error));
+    if failure == ConnectionFailure::NotHttps {
         let message = format!("{} does not use HTTPS; try http://", upstream.registry());
         return RemoteError { is_of_registry: true, ..RemoteError::invalid(message) };
     }
-    let message = match reason.split_once("tunnel error: ") {
+    // hyper does not export the type of this error.
+    let message = match causes(error).split_once("tunnel error: ") {
         Some((_, reason)) => {
             format!("{} cannot be reached through the proxy: {reason}{}", upstream.registry(), proxies::advice())
         }
-        None => format!("{} cannot be reached: {reason}", upstream.registry()),
+        None => format!("{} cannot be reached: {failure} ({address})", upstream.registry()),
     };
     RemoteError { is_of_node, ..RemoteError::unavailable(message) }
 }
@@ -107,5 +109,4 @@ fn reason(body: &[u8]) -> String {
 /// An error with its causes, but without the URL, which may contain a signature.
 pub(super) fn causes(error: reqwest::Error) -> String {
     format!("{:#}", anyhow::Error::new(error.without_url()))
-        .replace("error sending request: client error (Connect): ", "")
 }

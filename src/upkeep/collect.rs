@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{AppliedBlob, Collected, Command, Outcome, ProposeError, RepositoryName, Task, WholeState as _};
+use flotilla_raft::{
+    AppliedBlob, Collected, Command, LONG_ROUND, Outcome, ProposeError, RepositoryName, Task, WholeState as _,
+};
 use flotilla_storage::{Digest, StorageError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -205,6 +207,7 @@ impl Upkeep {
                     continue;
                 }
             }
+            task.begin(LONG_ROUND);
             let result = async {
                 if self.may_collect() {
                     self.finish_deletions().await?;
@@ -242,6 +245,7 @@ impl Upkeep {
                 }
                 Ok::<_, CollectError>(())
             };
+            task.begin(LONG_ROUND);
             let result = round.await;
             let pause = if result.is_ok() { WALK_EVERY } else { RETRY_EVERY };
             task.report(result);
@@ -278,6 +282,7 @@ impl Upkeep {
             let digests = self.consensus.promises().to_delete(REMOVED_AT_ONCE);
             if !digests.is_empty() {
                 let upkeep = self.clone();
+                task.begin(LONG_ROUND);
                 task.report(blocking(move || upkeep.remove(digests)).await.flatten());
                 continue;
             }

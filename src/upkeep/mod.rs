@@ -102,7 +102,13 @@ impl Upkeep {
         tasks.spawn("garbage collection", |task| self.clone().collect_by_itself(task));
         tasks.spawn("retention", |task| self.clone().retain_by_itself(task));
         tasks.spawn("file deletion", |task| self.clone().remove_collected(task));
-        tasks.every("surplus copies", surplus::LOOK_EVERY, self, Self::remove_surplus);
+        tasks.every_within(
+            "surplus copies",
+            surplus::LOOK_EVERY,
+            flotilla_raft::LONG_ROUND,
+            self,
+            Self::remove_surplus,
+        );
         tasks.spawn("scrub", |task| self.clone().scrub_by_itself(task));
         tasks.spawn("suspected files", |task| self.clone().verify_suspected(task));
         if self.own.kubernetes.is_some() && self.own.installation.is_none() {

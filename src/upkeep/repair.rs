@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
-use flotilla_raft::{AppliedBlob, Task, WholeState as _};
+use flotilla_raft::{AppliedBlob, SHORT_ROUND, Task, WholeState as _};
 use flotilla_storage::{Digest, SealError, StorageError};
 use futures::StreamExt;
 use tokio::sync::broadcast::Receiver;
@@ -42,6 +42,10 @@ const SCAN_EVERY: Duration = Duration::from_secs(600);
 /// How many rows of the state a scan reads at a time.
 const SCAN_ROWS: usize = 200;
 
+/// How often some files are looked for between two scans, and how many.
+const SPOT_CHECK_EVERY: Duration = Duration::from_secs(2);
+const SPOT_CHECK_ROWS: usize = 20;
+
 /// The pause after a failed fetch begins with the first value and doubles up to the second.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(8);
@@ -65,6 +69,10 @@ pub(super) struct Repair {
     has_caught_up: bool,
     /// Whether every blob of the applied state is either counted or in `fresh`.
     is_complete: bool,
+    /// Why this node could not store the last blob that it fetched.
+    disk_error: Option<StorageError>,
+    /// When the next few files are looked for, and after which digest.
+    spot_check: (Instant, Option<Digest>),
 }
 
 /// A comparison of all blobs, one page at a time, so that fetches and events do not have to wait for it.
@@ -103,6 +111,8 @@ impl Repair {
             missed: false,
             has_caught_up: false,
             is_complete: false,
+            disk_error: None,
+            spot_check: (Instant::now(), None),
         }
     }
 
@@ -114,13 +124,17 @@ impl Repair {
             // In this order, so that the answers cover everything that was applied before the questions.
             let questions = own.questions.take();
             self.receive_waiting(&mut applied);
+            task.begin(10 * SHORT_ROUND);
             let stepped = self.step().await;
             if stepped.is_err() {
                 (self.scan, self.next_scan) = (None, Instant::now() + FIRST_PAUSE);
                 self.is_complete = false;
             }
             self.publish_counts();
-            task.report(stepped);
+            if self.upkeep.blobs.tally().missing(1, |_| false).is_empty() {
+                self.disk_error = None;
+            }
+            task.report(stepped.and(self.disk_error.clone().map_or(Ok(()), Err)));
             for question in questions {
                 // The caller may have given up.
                 let _ = question.send(self.outstanding());
@@ -195,6 +209,7 @@ impl Repair {
             self.begin_scan().await?;
         }
         self.scan_a_page().await?;
+        self.check_some_files().await?;
         self.look_for_fresh().await?;
         self.begin_fetches();
         Ok(())
@@ -246,12 +261,29 @@ impl Repair {
         Ok(())
     }
 
+    /// Looks for a few files that should be here. If one is gone, others probably are, so a scan follows.
+    async fn check_some_files(&mut self) -> Result<(), StorageError> {
+        let (due, after) = self.spot_check;
+        if self.scan.is_some() || Instant::now() < due {
+            return Ok(());
+        }
+        let registry = self.upkeep.consensus.registry().clone();
+        let mut page = blocking(move || registry.file_blobs(after.as_ref(), SPOT_CHECK_ROWS)).await??;
+        self.spot_check = (Instant::now() + SPOT_CHECK_EVERY, page.next);
+        page.blobs.retain(|(digest, _)| self.upkeep.blobs.tally().is_held(digest));
+        self.missed |= self.compare(page.blobs).await?.iter().any(|(_, found)| *found == Presence::Missing);
+        Ok(())
+    }
+
     /// Looks for blobs on the disk, and counts them.
     async fn compare(&self, blobs: Vec<(Digest, u64)>) -> Result<Vec<(Digest, Presence)>, StorageError> {
         let upkeep = self.upkeep.clone();
         blocking(move || {
             let compared = blobs.into_iter().map(|(digest, size)| {
                 let found = upkeep.look_for(&digest, size)?;
+                if found == Presence::Missing {
+                    upkeep.blobs.note_if_vanished(&digest)?;
+                }
                 upkeep.blobs.tally().record(&digest, size, found);
                 Ok((digest, found))
             });
@@ -323,6 +355,12 @@ impl Repair {
             return;
         };
         self.fetching.retain(|other| *other != digest);
+        match &result {
+            // A full disk is a problem of its own.
+            Err(BlobError::Storage(StorageError::Full { .. })) | Ok(false) => {}
+            Err(BlobError::Storage(error)) => self.disk_error = Some(error.clone()),
+            Ok(true) | Err(_) => self.disk_error = None,
+        }
         match result {
             Ok(true) => {
                 self.failed.remove(&digest);

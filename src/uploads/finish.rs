@@ -8,6 +8,7 @@ use flotilla_storage::{Digest, SealError, StorageError};
 use super::session::{SessionContent, Turn, UploadError};
 use crate::blobs::{BlobError, Blobs, Redundancy, ReplicaSource, Replication};
 use crate::peer_client::Seal;
+use crate::request_id;
 
 /// A finished upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +25,7 @@ impl Turn {
     /// See [`UploadError`].
     pub(crate) async fn finish(self, digest: Digest) -> Result<Finished, UploadError> {
         // A separate task, because all bytes have arrived: if the client disconnects now, its retry finds the blob.
-        tokio::spawn(actor::on_behalf_of(actor::current(), self.finish_now(digest)))
+        tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), self.finish_now(digest))))
             .await
             .unwrap_or(Err(UploadError::OutcomeUnknown))
     }

@@ -141,7 +141,7 @@ impl Fetcher {
 
     /// Starts the task that notices when a failing upstream works again.
     pub(crate) fn start(&self, tasks: &flotilla_raft::Tasks) {
-        tasks.every("upstreams", CHECK_EVERY, self, |this| async move {
+        tasks.every_within("upstreams", CHECK_EVERY, flotilla_raft::LONG_ROUND, self, |this| async move {
             if !this.outages()?.is_empty() {
                 this.client()?.check_outages().await;
             }

@@ -1,6 +1,7 @@
 //! Work for upstreams that runs once, however many clients wait for it, and continues if they all disconnect.
 
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::Cached;
 use crate::remote::RemoteError;
+use crate::request_id;
 
 /// One upstream may use this part of the limit. A silent one must not block the others.
 const UPSTREAM_PART: usize = 4;
@@ -37,7 +39,14 @@ impl<T: Clone + Send + Sync + 'static> RunningOnce<T> {
         what: &str,
         work: impl Future<Output = Result<T, RemoteError>> + Send + 'static,
     ) -> Awaited<T> {
-        let key = (cached.upstream.registry().to_owned(), format!("{} {what}", cached.repository));
+        self.start_as((cached.upstream.registry().to_owned(), format!("{} {what}", cached.repository)), work)
+    }
+
+    fn start_as(
+        &self,
+        key: (String, String),
+        work: impl Future<Output = Result<T, RemoteError>> + Send + 'static,
+    ) -> Awaited<T> {
         let mut all = self.all.lock();
         if let Some(running) = all.get(&key) {
             return running.clone();
@@ -48,14 +57,30 @@ impl<T: Clone + Send + Sync + 'static> RunningOnce<T> {
             return future::err(RemoteError::new(StatusCode::TOO_MANY_REQUESTS, message)).boxed().shared();
         }
         let (shared, own, work) = (self.all.clone(), key.clone(), work.boxed());
-        let running = tokio::spawn(async move {
-            let found = work.await;
+        let running = tokio::spawn(request_id::keep(async move {
+            // After a panic, the next request must be able to begin again.
+            let found = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| Err(RemoteError::panicked()));
             shared.lock().remove(&own);
             found
-        });
+        }));
         let stopped = |_| Err(RemoteError::unavailable("the request was interrupted; try again"));
         let running = running.map(move |found| found.unwrap_or_else(stopped)).boxed().shared();
         all.insert(key, running.clone());
         running
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::ResponseError as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn work_that_has_panicked_is_answered_with_500_and_can_be_started_again() {
+        let (running, key) = (RunningOnce::<u8>::up_to(8), || ("hub".to_owned(), "app v1".to_owned()));
+        let error = running.start_as(key(), async { panic!("on purpose") }).await.unwrap_err();
+        assert_eq!(crate::http::error::HttpError::from(error).status_code(), StatusCode::INTERNAL_SERVER_ERROR);
+        assert_eq!(running.start_as(key(), async { Ok(7) }).await.unwrap(), 7);
     }
 }

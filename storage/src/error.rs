@@ -57,6 +57,9 @@ pub enum StorageError {
     /// The store was closed, either by its owner or after an earlier error.
     #[error("the store is closed")]
     Closed,
+    /// The work has panicked, which is a bug.
+    #[error("the work has panicked; the log has the reason")]
+    Panicked,
     /// Entries or a vote that were durable are missing from the log. This node must not vote under its id.
     #[error("the end of the log is missing: {remembered} was durable, but the log now has {found}")]
     TailLost {
@@ -124,6 +127,7 @@ impl From<StorageError> for io::Error {
             StorageError::Sled { .. }
             | StorageError::SyncNotDurable
             | StorageError::Closed
+            | StorageError::Panicked
             | StorageError::ReaderTooSlow
             | StorageError::Superseded { .. } => io::ErrorKind::Other,
         };

@@ -19,6 +19,7 @@ pub mod durable_file;
 mod error;
 pub mod format;
 mod keyspace;
+mod latency;
 mod log_store;
 mod metadata_store;
 pub mod planted;
@@ -33,6 +34,7 @@ pub use digest::{Algorithm, Digest, Hasher, ParseDigestError};
 pub use durable_file::{Lock, create_dir_durably, lock_folder, sync_folder, write_atomically};
 pub use error::StorageError;
 pub use keyspace::Keyspace;
+pub use latency::Latency;
 pub use log_store::{Done, Log, LogMeta, LogStore};
 pub use metadata_store::{
     Install, MAX_KEY_BYTES, MAX_VALUE_BYTES, Metadata, MetadataStore, PresentRows, RowStream, Rows,

@@ -25,6 +25,8 @@ pub enum Bug {
     RemoveWithoutQuorum,
     /// The level is raised while older releases still run.
     RaiseLevelEarly,
+    /// The leader accepts a node at a new address without checking whether it is a copy.
+    TrustMoves,
     /// The signature of an image that is gone takes a place among the newest tags.
     CountOrphansAsReleases,
     /// An import pushes a cached index as if it had all its platforms.

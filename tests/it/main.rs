@@ -2,6 +2,7 @@
 
 mod abandoned_uploads;
 mod access;
+mod addresses;
 mod admission;
 mod any_node;
 mod architecture;
@@ -12,6 +13,7 @@ mod busy_api_server;
 mod cache_backups;
 mod changes;
 mod chart;
+mod check_config;
 mod clients;
 mod cluster;
 mod commands;
@@ -19,6 +21,7 @@ mod conformance;
 mod copies;
 mod cosign;
 mod damaged_state;
+mod dashboard;
 mod dev;
 mod docker29;
 mod docs;

@@ -145,8 +145,9 @@ fn a_full_disk_degrades_the_cluster_whichever_node_is_asked() -> Result<()> {
 fn nodes_that_are_away_or_lost_their_disk() -> Result<()> {
     on(Options::default(), async |cluster, views| {
         cluster.nodes()[1..].iter().for_each(|node| node.kill());
+        let refused = format!("n3 is unreachable at {}: connection refused", cluster.node(2).peer_address);
         views.show(cluster, "no_quorum", "flotilla cluster recover").await?;
-        views.show(cluster, "node_away", "n3 is unreachable").await?;
+        views.show(cluster, "node_away", &refused).await?;
         cluster.node(2).wipe()?;
         cluster.nodes()[1..].iter().try_for_each(|node| node.restart())?;
         views.lose(cluster, "no_quorum").await?;
@@ -155,6 +156,66 @@ fn nodes_that_are_away_or_lost_their_disk() -> Result<()> {
         let (is_done, said) = views.run(&["node", "replace", "n3"]).await?;
         ensure!(is_done, "{said}");
         views.lose(cluster, "disk_lost").await
+    })
+}
+
+#[test]
+fn settings_that_differ_are_warnings_and_a_node_with_another_secret_is_named() -> Result<()> {
+    on(Options::default(), async |cluster, views| {
+        cluster.node(2).kill();
+        let url = cluster.node(0).url.clone();
+        for (flag, value) in [("--replicas", "1"), ("--auth", "required"), ("--advertise-url", &url)] {
+            cluster.node_mut(2).set_argument(flag, value);
+        }
+        cluster.node(2).restart()?;
+        views.show(cluster, "settings_differ", "`auth` is off on n1, n2, but required on n3").await?;
+        views.show(cluster, "setting_ineffective", "n1, n3 have the same `advertise_url`").await?;
+        let (is_healthy, said) = views.run(&["status", "--wait", "1m"]).await?;
+        ensure!(is_healthy && said.contains("`replicas` is 1 on n3, but 3 on n1, n2"), "{said}");
+        ensure!(said.contains("cannot survive the loss of a node"), "{said}");
+
+        cluster.node(2).kill();
+        let file = cluster.folder().join("other.secret");
+        fs::write(&file, chaos_tests::cluster::new_secret(&binary()?)?)?;
+        cluster.node_mut(2).set_argument("--secret-file", &file.display().to_string());
+        cluster.node(2).restart()?;
+        until_ok(SOON, "the reason", async || views.show(cluster, "node_away", "it has another secret").await).await
+    })
+}
+
+#[test]
+fn files_that_vanish_and_cannot_be_replaced() -> Result<()> {
+    on(Options::default(), async |cluster, views| {
+        let layer = random_bytes(&mut rand::rng(), 100_000);
+        views.client.push("app", "v1", &Image::of("{}".into(), vec![layer.clone()]), Way::Put).await?;
+        ensure!(views.run(&["status", "--wait", "1m"]).await?.0, "not healthy");
+        until_ok(SOON, "the node counts its copy", async || {
+            ensure!(cluster.metric(cluster.node(0), "flotilla_blobs_held").await? > 0.0, "not yet");
+            Ok(())
+        })
+        .await?;
+        let file = cluster.node(0).blob_file(&sha256(&layer));
+        let folder = file.parent().context("a folder")?;
+        fs::remove_dir_all(folder)?;
+        views.show(cluster, "files_vanished", "1 blob file has disappeared").await?;
+        views.show(cluster, "task_failing", "the task \"repair\" fails").await?;
+        fs::create_dir(folder)?;
+        views.lose(cluster, "task_failing").await?;
+        views.lose(cluster, "copies_missing").await
+    })
+}
+
+#[test]
+fn a_disk_that_is_too_slow_for_elections() -> Result<()> {
+    on(one_node(), async |cluster, views| {
+        let Some(_disk) = Syncs::slow(cluster.node(0), Duration::from_millis(300))? else { return Ok(()) };
+        until_ok(SOON * 2, "most syncs have been slow", async || {
+            want(&views.client, Method::DELETE, "/api/v1/nodes/n1/drain", &[], "", &[204]).await?;
+            ensure!(views.client.get("/api/v1/cluster").await?.text().contains("disk_slow"), "not yet");
+            Ok(())
+        })
+        .await?;
+        views.show(cluster, "disk_slow", "above 250 ms, elections may fail").await
     })
 }
 

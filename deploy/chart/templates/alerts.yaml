@@ -100,14 +100,14 @@ spec:
             summary: "A node of the registry does not check pods: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaDegraded
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"node_away|disk_lost|node_behind|copies_unchecked"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"node_away|disk_lost|move_waiting|node_behind|copies_unchecked"}) > 0
           for: 15m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:
             summary: "The registry has less redundancy than it should: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaNeedsAttention
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|upstream_failing|upstream_limiting|logins_refused|robot_expiring|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|setting_ineffective|running_images_unprotected|failover_slow|pod_cut_off|name_outdated|clock_differs|secrets_differ|task_failing"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|logins_refused|robot_expiring|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|setting_ineffective|running_images_unprotected|failover_slow|pod_cut_off|name_outdated|clock_differs|secrets_differ|settings_differ|panicked|task_failing"}) > 0
           for: 15m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:

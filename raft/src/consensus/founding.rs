@@ -18,7 +18,7 @@ use uuid::Uuid;
 use crate::command::Command;
 use crate::consensus::{Consensus, ProposeError};
 use crate::member::{NodeId, NodeRecord};
-use crate::network::{Call, Identity, JoinReply, JoinRequest, Pong};
+use crate::network::{Call, CallError, Identity, JoinReply, JoinRequest, Pong};
 
 /// How long a peer may take to respond.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
@@ -65,10 +65,7 @@ impl Consensus {
                     }
                     known.insert(identity.id, identity);
                 }
-                Err(problem) => {
-                    tracing::debug!(peer, error = %problem, "a peer does not respond");
-                    silent.push(peer.as_str());
-                }
+                Err(problem) => silent.push((peer.as_str(), problem)),
             }
         }
         // The address of a node that no longer exists may belong to another cluster by now.
@@ -82,8 +79,48 @@ impl Consensus {
             return self.join(peer, cluster_id).await.map(|()| Search::Joined);
         }
         let known: Vec<Identity> = known.into_values().collect();
+        self.check_own_address(&known).await?;
         all_answer(known.len(), &silent, initial, left_out)?;
+        join_all(known.iter().filter(|other| other.id != own.id).map(|other| self.check_address(other)))
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
         founders(&known, &own.record.name).map(Search::MayFound)
+    }
+
+    /// Checks that the others reach this node at the address that it advertises. It may not reach itself there, behind a NAT.
+    async fn check_own_address(&self, known: &[Identity]) -> Result<(), String> {
+        let (own, address) = (self.node_id(), &self.record().peer_address);
+        let asked = known.iter().filter(|other| other.id != own).map(async |other| {
+            let (at, name) = (&other.record.peer_address, &other.record.name);
+            // Releases before 0.14 refuse this call. Why others do not answer is reported later.
+            let found: Result<Identity, String> =
+                self.client().call(at, Some(other.id), Call::Reach, address, ASK_LIMIT).await.ok()?;
+            let failure = match found {
+                Ok(found) if found.id == own => return None,
+                Ok(found) => format!("{} answers there", found.record.name),
+                Err(failure) => failure,
+            };
+            Some(format!(
+                "{name} cannot reach this node at its `peer_advertise` {address} ({failure}). Correct that \
+                 setting, or check `peer_listen` and the firewall"
+            ))
+        });
+        join_all(asked).await.into_iter().flatten().next().map_or(Ok(()), Err)
+    }
+
+    /// Checks that another node answers at the address that it advertises.
+    async fn check_address(&self, other: &Identity) -> Result<(), String> {
+        let NodeRecord { name, peer_address, .. } = &other.record;
+        let failure = match self.identity_of(peer_address, ASK_LIMIT).await {
+            Ok(found) if found.id == other.id => return Ok(()),
+            Ok(found) => format!("{} answers there", found.record.name),
+            Err(failure) => failure.to_string(),
+        };
+        Err(format!(
+            "{name} runs, but cannot be reached at its `peer_advertise` {peer_address} ({failure}). Correct \
+             that setting on {name}, and restart it"
+        ))
     }
 
     /// Creates a cluster of these nodes. All must be empty, and this node must be one of them. The first log entry
@@ -190,7 +227,7 @@ impl Consensus {
                 Ok(JoinReply::Refused(reason)) => {
                     return Err(format!("cluster {cluster_id} refuses this node: {reason}"));
                 }
-                Err(problem) => return Err(format!("waiting for {address}: {problem}")),
+                Err(problem) => return Err(format!("waiting for {address} ({problem}). {}", problem.remedy())),
             }
         }
         Err(format!("waiting for cluster {cluster_id} to elect a leader, for which a majority of its nodes must run"))
@@ -198,9 +235,16 @@ impl Consensus {
 }
 
 /// Checks that exactly the initial nodes respond.
-fn all_answer(known: usize, silent: &[&str], initial: usize, left_out: Option<&str>) -> Result<(), String> {
-    if !silent.is_empty() {
-        let waiting = format!("waiting for {} of the {initial} initial nodes: {}", silent.len(), silent.join(", "));
+fn all_answer(
+    known: usize,
+    silent: &[(&str, CallError)],
+    initial: usize,
+    left_out: Option<&str>,
+) -> Result<(), String> {
+    if let Some((_, first)) = silent.first() {
+        let all: Vec<_> = silent.iter().map(|(address, error)| format!("{address} ({error})")).collect();
+        let waiting =
+            format!("waiting for {} of the {initial} initial nodes: {}. {}", all.len(), all.join(", "), first.remedy());
         return Err(left_out.map_or(waiting.clone(), |advice| format!("{waiting}. {advice}")));
     }
     if known < initial {

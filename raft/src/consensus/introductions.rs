@@ -63,6 +63,9 @@ impl Consensus {
 
     /// Introduces this node to the others, or stops it if it is a copy.
     pub(super) async fn introduce_itself(self) -> Result<(), Infallible> {
+        if self.is_held() {
+            return Ok(());
+        }
         let (address, others) = (&self.record().peer_address, self.other_addresses());
         if let Err(reason) = introduce(self.client(), self.node_id(), address, &others, INTRODUCTION_LIMIT).await {
             self.stop_because(reason);

@@ -11,10 +11,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_storage::Latency;
 use parking_lot::Mutex;
+use reqwest::StatusCode;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::absence::FailedPing;
 use super::recognition;
 use crate::machine::now_ms;
 use crate::member::{Member, NodeId};
@@ -72,6 +75,9 @@ struct Contact {
     removed_since: Option<Instant>,
     /// The version of its program, and since when it has been the same.
     version: Option<(String, Instant)>,
+    /// Why it has not answered since.
+    failure: Option<FailedPing>,
+    round_trips: Latency,
 }
 
 impl Contact {
@@ -218,6 +224,40 @@ impl Liveness {
         self.reachable(id).then(|| self.shared.seen.lock().get(&id).and_then(Contact::clock_off_ms)).flatten()
     }
 
+    /// How the last ping to a member has failed, if it has.
+    pub(super) fn failed_ping(&self, id: NodeId) -> Option<FailedPing> {
+        self.shared.seen.lock().get(&id)?.failure.clone()
+    }
+
+    /// The median time in which a reachable member has answered the last pings.
+    pub(super) fn round_trip(&self, id: NodeId) -> Option<Duration> {
+        let round_trips = self.shared.seen.lock().get(&id)?.round_trips.clone();
+        round_trips.recent_median().filter(|_| self.reachable(id))
+    }
+
+    /// Pings a member, and records how long that took or why it failed.
+    async fn ping(&self, client: &RaftClient, member: &Member) -> Result<Pong, CallError> {
+        let (address, began) = (&member.record.peer_address, Instant::now());
+        let answer = client.call(address, Some(member.id), Call::Ping, &self.shared.own_id, PING_LIMIT).await;
+        let failure = match &answer {
+            Ok(_) => None,
+            Err(error @ CallError::Refused { status, .. }) if *status == StatusCode::MISDIRECTED_REQUEST => {
+                let stranger = client.call(address, None, Call::Identity, &(), PING_LIMIT).await;
+                Some(stranger.map_or_else(|_| FailedPing::Error(error.clone()), FailedPing::Stranger))
+            }
+            Err(error) => Some(FailedPing::Error(error.clone())),
+        };
+        if member.id != self.shared.own_id {
+            let mut seen = self.shared.seen.lock();
+            let contact = seen.entry(member.id).or_default();
+            match failure {
+                None => contact.round_trips.observe(began.elapsed()),
+                failure => contact.failure = failure,
+            }
+        }
+        answer
+    }
+
     fn heard(&self, id: NodeId, answer: Result<Pong, CallError>, own_index: u64) {
         let mut seen = self.shared.seen.lock();
         let entry = seen.entry(id).or_default();
@@ -235,7 +275,15 @@ impl Liveness {
                 }
                 let version = entry.version.take().filter(|(version, _)| *version == pong.version);
                 let version = version.or_else(|| Some((pong.version.clone(), now)));
-                *entry = Contact { at: Some(now), pong: Some((pong, now)), removed_since, version };
+                let round_trips = entry.round_trips.clone();
+                *entry = Contact {
+                    at: Some(now),
+                    pong: Some((pong, now)),
+                    removed_since,
+                    version,
+                    failure: None,
+                    round_trips,
+                };
             }
             // The node refuses connections, so it need not time out first.
             Err(CallError::Unreachable(_)) => entry.at = None,
@@ -261,8 +309,14 @@ impl Liveness {
         }
     }
 
-    /// Pings the members until the node stops: then the state machine's progress ends.
-    pub(crate) async fn run(self, client: RaftClient, progress: watch::Receiver<Progress>, task: Task) {
+    /// Pings the members until the node stops: then the state machine's progress ends. This node advertises `own_address`.
+    pub(crate) async fn run(
+        self,
+        client: RaftClient,
+        own_address: String,
+        progress: watch::Receiver<Progress>,
+        task: Task,
+    ) {
         let mut ticks = tokio::time::interval(PING_EACH);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let in_flight: Arc<Mutex<BTreeMap<NodeId, ()>>> = Arc::default();
@@ -273,7 +327,9 @@ impl Liveness {
             self.pinging();
             let members = progress.borrow().members.clone();
             for member in members.iter() {
-                if in_flight.lock().insert(member.id, ()).is_some() {
+                // Who has the address that this node has left is for the leader to find out.
+                let has_left = member.id == own_id && member.record.peer_address != own_address;
+                if has_left || in_flight.lock().insert(member.id, ()).is_some() {
                     continue;
                 }
                 let (liveness, client, member, in_flight, members, progress) = (
@@ -286,7 +342,7 @@ impl Liveness {
                 );
                 tokio::spawn(async move {
                     let address = &member.record.peer_address;
-                    let answer = client.call(address, Some(member.id), Call::Ping, &own_id, PING_LIMIT).await;
+                    let answer = liveness.ping(&client, &member).await;
                     match answer.as_ref().ok().and_then(|pong| recognition::twin(own_id, address, pong)) {
                         Some(reason) => drop(liveness.shared.dismissed.send_replace(Some(reason))),
                         None if member.id == own_id => {}

@@ -75,7 +75,7 @@ impl Consensus {
     }
 
     /// Verifies that a node can be reached at the address that it reports (case C43).
-    async fn dial_back(&self, id: NodeId, record: &NodeRecord) -> Result<(), String> {
+    pub(super) async fn dial_back(&self, id: NodeId, record: &NodeRecord) -> Result<(), String> {
         let address = &record.peer_address;
         match self.identity_of(address, DIAL_LIMIT).await {
             Ok(found) if found.id == id => match found.time_ms.abs_diff(now_ms()) {
@@ -86,7 +86,10 @@ impl Consensus {
                 "another node answers at its `peer_advertise` {address}: {} ({:012x})",
                 found.record.name, found.id
             )),
-            Err(problem) => Err(format!("it does not answer at its `peer_advertise` {address}: {problem}")),
+            Err(problem) => Err(format!(
+                "it cannot be reached at its `peer_advertise` {address} ({problem}): check that setting, its `peer_listen` \
+                 and the firewall"
+            )),
         }
     }
 

@@ -14,10 +14,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::consensus::Consensus;
+use super::moving::members_with;
+use crate::consensus::{Consensus, Options};
 use crate::member::NodeId;
 use crate::network::{Call, LogReport, RaftClient};
-use crate::tasks::Task;
+use crate::tasks::{SHORT_ROUND, Task};
 
 /// How often a node reports how far it has confirmed the log.
 const REPORTED_EACH: Duration = Duration::from_secs(1);
@@ -42,19 +43,39 @@ fn reason(last: u64, known: u64) -> String {
     )
 }
 
+/// Why a node must stop that has less than its id had at this other address.
+pub(super) fn reason_elsewhere(address: &str) -> String {
+    format!(
+        "this data directory is an older copy of that of the node at {address}. To move that node, stop it, and use its \
+         current directory. If that is lost, run `flotilla node rebuild` with this configuration, and start this node again. \
+         To add a node, set `data_dir` to a new directory"
+    )
+}
+
+/// The address that the cluster has for this node's id, if it is not this node's. Then the log is not lost: it is there.
+async fn moved_to(client: &RaftClient, options: &Options, others: &[(NodeId, String)]) -> Option<String> {
+    let (_, members) = members_with(client, options.node_id, others.iter().map(|(_, address)| address)).await?;
+    let own = members.into_iter().find(|member| member.id == options.node_id)?;
+    Some(own.record.peer_address).filter(|address| *address != options.record.peer_address)
+}
+
 /// Checks whether a node with data still has the log that it had confirmed. `last` is the index of its last entry.
 ///
 /// # Errors
 /// Why it must not take part, and what the operator can do.
 pub(crate) async fn check(
     client: &RaftClient,
-    id: NodeId,
+    options: &Options,
     others: &[(NodeId, String)],
     last: u64,
 ) -> Result<(), String> {
+    let id = options.node_id;
     let known = report(client, others, LogReport { id, index: 0, is_lost: false }).await;
     if known <= last {
         return Ok(());
+    }
+    if let Some(address) = moved_to(client, options, others).await {
+        return Err(reason_elsewhere(&address));
     }
     // Also for members that do not remember this.
     report(client, others, LogReport { id, index: 0, is_lost: true }).await;
@@ -94,6 +115,9 @@ impl Consensus {
     /// Reports to the other members how far this node has confirmed the log. Returns how far it had, as far as they
     /// remember.
     pub(crate) async fn report_log(&self) -> u64 {
+        if self.is_held() {
+            return 0;
+        }
         let (id, others) = (self.node_id(), self.other_members());
         let synced = self.raft().watch_log_progress().get().and_then(|synced| synced.last_log_id);
         // Entries may be applied before they are synced. After a power cut, they would be missing.
@@ -107,6 +131,7 @@ impl Consensus {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            task.begin(SHORT_ROUND);
             self.follow_replication();
             let members = self.members();
             self.inner.confirmed.retain(|id| members.iter().any(|member| member.id == id));
@@ -116,6 +141,9 @@ impl Consensus {
             let Ok(last) = last else { return };
             task.succeeded();
             if known > last {
+                if let Some(address) = moved_to(self.client(), self.options(), &self.other_members()).await {
+                    return self.stop_because(reason_elsewhere(&address));
+                }
                 self.inner.confirmed.set_lost(self.node_id(), true);
                 self.report_log().await;
                 self.stop_because(reason(last, known));

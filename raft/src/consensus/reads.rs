@@ -3,6 +3,7 @@
 use flotilla_storage::planted::Bug;
 use openraft::errors::RaftError;
 use openraft::raft::ReadPolicy;
+use tokio::time::Instant;
 
 use super::{Consensus, ELECTION_LIMIT, RETRY_EACH, ReadError};
 use crate::network::{Call, ReadIndexReply};
@@ -24,10 +25,13 @@ impl Consensus {
             let index = gate.index().await?;
             if self.wait_applied(index, ELECTION_LIMIT).await { Ok(()) } else { Err(ReadError::NoQuorum) }
         };
-        tokio::select! {
+        let began = Instant::now();
+        let passed = tokio::select! {
             result = tokio::time::timeout(ELECTION_LIMIT, barrier) => result.unwrap_or(Err(ReadError::NoQuorum)),
             () = self.inner.liveness.quorum_lost() => Err(ReadError::NoQuorum),
-        }
+        };
+        self.inner.latencies.read_barrier.observe(began.elapsed());
+        passed
     }
 
     /// Gets a read index from the leader, which may be this node.

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use uuid::Uuid;
 
 use crate::consensus::{Consensus, Options};
@@ -17,9 +17,6 @@ use crate::network::{Call, Identity, Introduction, Pong, RaftClient, port_of_nam
 
 /// How long another node may take to answer. If all nodes start together, none answers, and each waits this long.
 const LIMIT: Duration = Duration::from_millis(500);
-
-/// How often a node that has to stop asks the others, to give the right reason even if they are slow.
-const ATTEMPTS: usize = 5;
 
 /// The interval at which peers are asked again while there is doubt.
 const ASKED_EVERY: Duration = Duration::from_secs(1);
@@ -58,12 +55,15 @@ async fn ask_peers(options: &Options, client: &RaftClient, own: Uuid) -> Verdict
 
 /// Why this node must stop, if another process answers with its id.
 pub(crate) fn twin(own_id: NodeId, address: &str, pong: &Pong) -> Option<String> {
-    (pong.id == own_id && pong.process != this_process()).then(|| {
-        format!(
-            "node {own_id:012x} is already running at {address}: this data directory is a copy. To add a node, set \
-             `data_dir` to a new directory"
-        )
-    })
+    (pong.id == own_id && pong.process != this_process()).then(|| runs_at(own_id, address))
+}
+
+/// What a node is told whose original answers at `address`.
+pub(super) fn runs_at(id: NodeId, address: &str) -> String {
+    format!(
+        "node {id:012x} is already running at {address}: this data directory is a copy. To add a node, set `data_dir` to a \
+         new directory"
+    )
 }
 
 /// Introduces this node to the nodes at these addresses.
@@ -100,45 +100,24 @@ pub(crate) async fn check(
     others: &[(NodeId, String)],
 ) -> Result<(), String> {
     let configured = &options.record.peer_address;
-    // The address at which the others look for this node. If the whole machine was copied, the copy has the same one.
-    let known = own.map_or(configured, |own| &own.peer_address);
-    if known == configured {
-        // The others may reach an original that this node does not, if its name resolves to its own machine here.
-        let others = others.iter().map(|(_, address)| address);
-        let introduced = introduce(client, options.node_id, known, others, LIMIT);
-        let (checked, introduced) = join(check_with_others(options, client, cluster, known), introduced).await;
-        return checked.and(introduced);
+    if own.is_some_and(|own| own.peer_address != *configured) {
+        // It is held, and the leader finds out whether it is a copy. What answers at its old address may be one, too.
+        return check_peers(options, client, cluster).await;
     }
-    for _ in 0..ATTEMPTS {
-        check_with_others(options, client, cluster, known).await?;
-    }
-    // There may be no other node, or all of them may have been moved.
-    Err(format!(
-        "this node is a member of its cluster as {known}, but its `peer_advertise` is {configured}: change it back. Keep \
-         its data directory, which may have the only copy of images. To move nodes, see \"Change addresses\" in \
-         docs/recovery.md"
-    ))
+    // If the whole machine was copied, the copy has the same address. The others may reach an original that this node does
+    // not, if its name resolves to its own machine here.
+    let (id, others) = (options.node_id, others.iter().map(|(_, address)| address));
+    let pinged = client.call::<_, Pong>(configured, Some(id), Call::Ping, &id, LIMIT);
+    let introduced = introduce(client, id, configured, others, LIMIT);
+    let (pong, peers, introduced) = join3(pinged, check_peers(options, client, cluster), introduced).await;
+    pong.ok().and_then(|pong| twin(id, configured, &pong)).map_or(Ok(()), Err).and(peers).and(introduced)
 }
 
-/// Checks that this node does not already run at the address `known`, and that its peers are not all strangers.
-async fn check_with_others(
-    options: &Options,
-    client: &RaftClient,
-    cluster: Option<Uuid>,
-    known: &str,
-) -> Result<(), String> {
-    let id = options.node_id;
-    let peers = async {
-        match cluster {
-            Some(cluster) => ask_peers(options, client, cluster).await,
-            None => Verdict::Fine,
-        }
-    };
-    let (answer, peers) = join(client.call::<_, Pong>(known, Some(id), Call::Ping, &id, LIMIT), peers).await;
-    if let Some(reason) = answer.ok().and_then(|pong| twin(id, known, &pong)) {
-        return Err(reason);
-    }
-    if let (Verdict::Foreign(other), Some(cluster)) = (peers, cluster) {
+/// Checks that this node's peers are not all strangers.
+async fn check_peers(options: &Options, client: &RaftClient, cluster: Option<Uuid>) -> Result<(), String> {
+    if let Some(cluster) = cluster
+        && let Verdict::Foreign(other) = ask_peers(options, client, cluster).await
+    {
         return Err(format!(
             "this data directory belongs to cluster {cluster}, but all peers belong to other clusters, such as \
              {other}: correct `peers` or `data_dir`. Keep this directory: the peers may not have its images"

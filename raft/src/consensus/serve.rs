@@ -8,6 +8,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::moving::ANSWER_LIMIT;
 use super::{Consensus, Removal};
 use crate::command::Proposal;
 use crate::member::NodeId;
@@ -27,6 +28,9 @@ pub enum ServeError {
     /// This node is stopping. HTTP 503.
     #[error("this node has stopped: {0}")]
     Stopped(String),
+    /// This node has moved, and does not answer for its id yet. HTTP 503.
+    #[error("it has another `peer_advertise` now, and is not accepted yet")]
+    Held,
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ServeError> {
@@ -51,9 +55,13 @@ impl Consensus {
     /// # Errors
     /// See [`ServeError`].
     pub async fn serve(&self, call: Call, body: &[u8], from: Option<IpAddr>) -> Result<Vec<u8>, ServeError> {
+        if !call.is_answered_while_held() && self.is_held() {
+            return Err(ServeError::Held);
+        }
         let raft = self.raft();
         match call {
             Call::Append => {
+                self.called_by_leader();
                 let request = read::<AppendForm>(body)?.try_into().map_err(unreadable)?;
                 written(&AppendedForm::from(raft.append_entries(request).await.map_err(stopped)?))
             }
@@ -83,6 +91,16 @@ impl Consensus {
             }
             Call::Identity => written(&self.identity()),
             Call::Introduce => written(&self.introduced(read(body)?, from).await),
+            Call::Members => {
+                let progress = self.inner.watches.progress.borrow().clone();
+                written(&(progress.index, progress.members.to_vec()))
+            }
+            Call::Reach => {
+                let found = self.identity_of(&read::<String>(body)?, ANSWER_LIMIT).await;
+                written(&found.map_err(|error| error.to_string()))
+            }
+            Call::Announce => written(&self.announced(read(body)?).await),
+            Call::ConfirmMove => written(&self.move_confirmed()),
             Call::Join => written::<JoinReply>(&self.take_in(read::<JoinRequest>(body)?).await),
             Call::Remove => {
                 let (id, how): (NodeId, Removal) = read(body)?;

@@ -14,7 +14,7 @@ use super::replacement::Lost;
 use crate::consensus::Consensus;
 use crate::member::{Member, NodeId};
 use crate::network::{BlobCounts, Pong};
-use crate::tasks::Task;
+use crate::tasks::{SHORT_ROUND, Task};
 
 /// How often the leader checks the voters.
 const LOOK_EACH: Duration = Duration::from_secs(1);
@@ -157,6 +157,7 @@ impl Consensus {
                 self.hand_over().await;
                 continue;
             }
+            task.begin(10 * SHORT_ROUND);
             self.replace_lost(&mut lost).await;
             self.upgrade_if_stable().await;
             task.report(self.look_at_voters(&mut kept_up, &lost).await);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft::errors::{ClientWriteError, RaftError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{Consensus, ELECTION_LIMIT, ProposeError, RETRY_EACH};
@@ -38,7 +39,7 @@ impl Consensus {
             actor: actor::current().to_string(),
             command,
         });
-        let mut sent = false;
+        let (mut sent, began) = (false, Instant::now());
         let attempts = async {
             while self.quorum_reachable() {
                 if let Some(answer) = self.attempt(&proposal, &mut sent).await {
@@ -52,6 +53,7 @@ impl Consensus {
             answer = tokio::time::timeout(ELECTION_LIMIT, attempts) => answer.ok().flatten(),
             () = self.inner.liveness.quorum_lost() => None,
         };
+        self.inner.latencies.proposal.observe(began.elapsed());
         answer.ok_or(if sent { ProposeError::OutcomeUnknown } else { ProposeError::NoQuorum })
     }
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::{Call, Hints, OTHER_PROTOCOL, PREFIX, PROTOCOL, PROTOCOL_HEADER, TO_HEADER};
+use super::{Call, ConnectionFailure, Hints, OTHER_PROTOCOL, PREFIX, PROTOCOL, PROTOCOL_HEADER, TO_HEADER};
 use crate::member::NodeId;
 use crate::wire::{self, Kind};
 
@@ -26,11 +26,11 @@ const INCOMPATIBLE_FOR: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CallError {
     /// No connection: the request was not sent.
-    #[error("cannot connect: {0}")]
-    Unreachable(String),
+    #[error(transparent)]
+    Unreachable(ConnectionFailure),
     /// The call timed out or the connection broke after the request had been sent.
-    #[error("no answer: {0}")]
-    NoAnswer(String),
+    #[error(transparent)]
+    NoAnswer(ConnectionFailure),
     /// The node refused the call, for example because it has another id.
     #[error("refused with status {status}: {reason}")]
     Refused {
@@ -42,6 +42,16 @@ pub enum CallError {
     /// The answer cannot be decoded.
     #[error("unreadable answer: {0}")]
     Unreadable(String),
+}
+
+impl CallError {
+    /// What an operator can do if the calls to a node keep failing like this.
+    pub(crate) fn remedy(&self) -> &'static str {
+        match self {
+            Self::Unreachable(failure) | Self::NoAnswer(failure) => failure.remedy_for_peer(),
+            Self::Refused { .. } | Self::Unreadable(_) => "Look at the log of that node",
+        }
+    }
 }
 
 /// Carries calls instead of HTTP, in the simulation. The other end is [`crate::Consensus::serve`].
@@ -180,7 +190,7 @@ impl RaftClient {
             }
             Route::Carried(carrier) => {
                 let answer = tokio::time::timeout(limit, carrier.carry(address, to, call, body)).await;
-                answer.map_err(|_| CallError::NoAnswer("timed out".into()))??.into()
+                answer.map_err(|_| CallError::NoAnswer(ConnectionFailure::NoAnswer))??.into()
             }
         };
         wire::decode(Kind::Response, &bytes).map_err(|problem| CallError::Unreadable(problem.to_string()))
@@ -211,12 +221,7 @@ impl RaftClient {
 
 /// Converts an error, depending on whether the request may have reached the node.
 pub(crate) fn failure(problem: &reqwest::Error) -> CallError {
-    let mut reason = problem.to_string();
-    let mut source = std::error::Error::source(problem);
-    while let Some(inner) = source {
-        reason = format!("{reason}: {inner}");
-        source = inner.source();
-    }
+    let reason = ConnectionFailure::of_peer(problem);
     if problem.is_connect() { CallError::Unreachable(reason) } else { CallError::NoAnswer(reason) }
 }
 

@@ -52,6 +52,11 @@ impl Confirmed {
         if matched.0 == term { index.max(matched.1) } else { index }
     }
 
+    /// The last term in which the node has followed this one.
+    pub(crate) fn term(&self, id: NodeId) -> u64 {
+        self.0.lock().get(&id).map_or(0, |known| known.matched.0)
+    }
+
     /// Sets whether the node lacks a part of the log that it had confirmed.
     pub(crate) fn set_lost(&self, id: NodeId, is_lost: bool) {
         let mut nodes = self.0.lock();

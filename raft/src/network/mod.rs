@@ -3,7 +3,9 @@
 
 pub mod client;
 mod confirmed;
+mod failure;
 mod hints;
+mod routes;
 mod snapshot_copy;
 mod transport;
 
@@ -13,7 +15,9 @@ use uuid::Uuid;
 
 pub use client::{CallError, Carrier, Dialer, RaftClient, peer_url};
 pub(crate) use confirmed::Confirmed;
+pub use failure::ConnectionFailure;
 pub(crate) use hints::{Hints, port_of_name};
+pub(crate) use routes::Routes;
 pub(crate) use snapshot_copy::{COPY_SILENCE_MAX, CopyReply};
 pub(crate) use transport::Network;
 
@@ -88,10 +92,18 @@ pub enum Call {
     CopyEnd,
     /// Shows the caller's IP address, and asks who answers at the address that it advertises. Since 0.14.0.
     Introduce,
+    /// Asks for the applied members, and their revision. Since 0.14.0.
+    Members,
+    /// Asks for the identity of the node that the called one reaches at an address. Since 0.14.0.
+    Reach,
+    /// Announces the caller's name and addresses, which the cluster may not have. Since 0.14.0.
+    Announce,
+    /// Passes on an operator's confirmation that the called node has moved. Since 0.14.0.
+    ConfirmMove,
 }
 
 impl Call {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 21] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -109,6 +121,10 @@ impl Call {
         Self::CopyRows,
         Self::CopyEnd,
         Self::Introduce,
+        Self::Members,
+        Self::Reach,
+        Self::Announce,
+        Self::ConfirmMove,
     ];
 
     /// The last segment of its path.
@@ -131,7 +147,16 @@ impl Call {
             Self::CopyRows => "copy-rows",
             Self::CopyEnd => "copy-end",
             Self::Introduce => "introduce",
+            Self::Members => "members",
+            Self::Reach => "reach",
+            Self::Announce => "announce",
+            Self::ConfirmMove => "confirm-move",
         }
+    }
+
+    /// Whether a node that is held after a move answers it. It answers nothing that would make it count as the member.
+    pub(crate) fn is_answered_while_held(self) -> bool {
+        matches!(self, Self::Identity | Self::Members | Self::Reach | Self::Announce | Self::ConfirmMove)
     }
 
     /// The call with this name.
@@ -234,6 +259,47 @@ pub(crate) struct Introduction {
     pub(crate) address: String,
     /// See [`Pong::process`].
     pub(crate) process: Uuid,
+}
+
+/// Whether a node may take part at the address that it advertises.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MoveState {
+    /// It takes part, as far as it knows at the address that the cluster has.
+    Settled,
+    /// It has another address, and does not take part.
+    Held,
+    /// It has another address, and takes part because an operator has confirmed the move.
+    Confirmed,
+}
+
+/// A member's name and addresses, and what shows whether it has the member's current data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Announcement {
+    /// Its id.
+    pub(crate) id: NodeId,
+    /// What it is configured with.
+    pub(crate) record: NodeRecord,
+    /// Whether it takes part.
+    pub(crate) state: MoveState,
+    /// The term of its vote.
+    pub(crate) term: u64,
+    /// The index of its last log entry.
+    pub(crate) log_end: u64,
+}
+
+/// The answer to an [`Announcement`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum AnnounceReply {
+    /// The called node has nothing to decide. It may know the address of the leader.
+    NotLeader(Option<String>),
+    /// The cluster has another address, so the caller must stop taking part before it is checked.
+    Hold,
+    /// The cluster has this record now.
+    Accepted,
+    /// The caller has to wait, for this reason.
+    NotYet(String),
+    /// The caller is a copy, and must stop with this message.
+    Stop(String),
 }
 
 /// The identity of a node, which need not be a member yet.

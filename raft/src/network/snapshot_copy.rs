@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::{Call, CallError, Pong, RaftClient};
 use crate::machine::{StateRows, spawn_blocking};
-use crate::member::{NodeId, NodeRecord};
+use crate::member::NodeId;
 use crate::types::{TypeConfig, Vote};
 use crate::wire::forms::VoteForm;
 
@@ -52,7 +52,7 @@ pub(crate) enum CopyReply {
 /// The leader's side of a copy to one node.
 pub(crate) struct Sender<'a> {
     pub(crate) client: &'a RaftClient,
-    pub(crate) record: &'a NodeRecord,
+    pub(crate) address: &'a str,
     pub(crate) to: NodeId,
 }
 
@@ -60,7 +60,7 @@ impl Sender<'_> {
     /// Sends all rows and waits until the node has installed them.
     pub(crate) async fn send(&self, vote: Vote, state: &StateRows) -> Result<SnapshotResponse<TypeConfig>, CallError> {
         let copy = Uuid::new_v4();
-        let (address, to, begin) = (&self.record.peer_address, Some(self.to), (copy, VoteForm::from(vote)));
+        let (address, to, begin) = (self.address, Some(self.to), (copy, VoteForm::from(vote)));
         let begun = self.client.call(address, to, Call::CopyBegin, &begin, CALL_LIMIT).await;
         if !matches!(begun, Ok(CopyReply::Taken)) {
             // openraft would retry immediately, and each attempt costs a flush.
@@ -68,7 +68,8 @@ impl Sender<'_> {
             return Err(begun.err().unwrap_or_else(other_copy));
         }
         tracing::info!(node_id = format!("{:012x}", self.to), "sending a snapshot");
-        let unreadable = |problem: &dyn Display| CallError::NoAnswer(format!("the state cannot be read: {problem}"));
+        let unreadable =
+            |problem: &dyn Display| CallError::NoAnswer(format!("the state cannot be read: {problem}").as_str().into());
         let mut rows = state.stream().map_err(|problem| unreadable(&problem))?;
         for number in 0_u64.. {
             let read = spawn_blocking(move || (rows.next_chunk(CHUNK_BYTES), rows));
@@ -91,7 +92,7 @@ impl Sender<'_> {
         let answers = async {
             loop {
                 tokio::time::sleep(ASKED_EACH).await;
-                let address = &self.record.peer_address;
+                let address = self.address;
                 let pong = self
                     .client
                     .call::<_, Pong>(address, Some(self.to), Call::Ping, &NodeId::default(), ASKED_EACH)
@@ -107,7 +108,7 @@ impl Sender<'_> {
     async fn call<Q: Serialize>(&self, call: Call, request: &Q, limit: Duration) -> Result<CopyReply, CallError> {
         let mut broken_since = None;
         loop {
-            let reply = self.client.call(&self.record.peer_address, Some(self.to), call, request, limit).await;
+            let reply = self.client.call(self.address, Some(self.to), call, request, limit).await;
             match reply {
                 Ok(CopyReply::Other) => return Err(other_copy()),
                 Ok(reply) => return Ok(reply),

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::snapshot_copy::Sender;
-use super::{Call, CallError, Confirmed, RaftClient};
+use super::{Call, CallError, Confirmed, RaftClient, Routes};
 use crate::member::{NodeId, NodeRecord};
 use crate::state_store::snapshot::{Copy, Snapshot};
 use crate::types::{TypeConfig, Vote};
@@ -33,6 +33,7 @@ pub(crate) struct Network {
     pub(crate) client: RaftClient,
     pub(crate) counters: std::sync::Arc<crate::state_store::Counters>,
     pub(crate) confirmed: Confirmed,
+    pub(crate) routes: Routes,
 }
 
 /// The connection to one node.
@@ -40,6 +41,7 @@ pub(crate) struct Connection {
     client: RaftClient,
     counters: std::sync::Arc<crate::state_store::Counters>,
     confirmed: Confirmed,
+    routes: Routes,
     target: NodeId,
     record: NodeRecord,
 }
@@ -52,6 +54,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             client: self.client.clone(),
             counters: self.counters.clone(),
             confirmed: self.confirmed.clone(),
+            routes: self.routes.clone(),
             target,
             record: node.clone(),
         }
@@ -65,7 +68,11 @@ impl Connection {
         request: &Q,
         limit: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        self.client.call(&self.record.peer_address, Some(self.target), call, request, limit).await.map_err(rpc_error)
+        self.client.call(&self.address(), Some(self.target), call, request, limit).await.map_err(rpc_error)
+    }
+
+    fn address(&self) -> String {
+        self.routes.address(self.target, &self.record)
     }
 
     /// Asks for a vote. That of a node that lacks a part of the log that it had confirmed does not count: its log no longer
@@ -153,7 +160,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let Copy::State(state) = snapshot.snapshot else {
             return Err(StreamingError::Network(NetworkError::from_string("this snapshot has no rows to send")));
         };
-        let sender = Sender { client: &self.client, record: &self.record, to: self.target };
+        let sender = Sender { client: &self.client, address: &self.address(), to: self.target };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sender.send(vote, &state) => {

@@ -4,8 +4,30 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Violation, broken};
 use crate::history::{Event, Events, Id, Members};
+use crate::plan::Kind;
+
+/// How long after the last fault every node has answered the leader again.
+const HEARD_WITHIN_MS: u64 = 5000;
+
+/// A twin may only take the place of an original that is away.
+fn check_twins(events: &Events) -> Result<(), Violation> {
+    let mut disturbed_until_ms = 0;
+    for (at_ms, event) in events {
+        let until_ms = match event {
+            Event::TwinAccepted(_) if *at_ms > disturbed_until_ms + HEARD_WITHIN_MS => {
+                return broken(*at_ms, "I12: a copy does not replace an original that answers", event.to_string());
+            }
+            Event::Fault(fault) if fault.kind != Kind::Twin => at_ms + fault.for_ms + fault.amount.unsigned_abs(),
+            Event::Started { .. } | Event::Down(_) | Event::Exited { .. } => *at_ms,
+            _ => 0,
+        };
+        disturbed_until_ms = disturbed_until_ms.max(until_ms);
+    }
+    Ok(())
+}
 
 pub(super) fn check(events: &Events) -> Result<(), Violation> {
+    check_twins(events)?;
     let (mut checksums, mut leaders) = (BTreeMap::new(), BTreeMap::new());
     let (mut starts, mut level) = (BTreeMap::<Id, u32>::new(), 0);
     let (mut members, mut gone) = (Members::default(), BTreeSet::new());

@@ -51,6 +51,12 @@ fn a_twin_must_not_be_called() {
     breaks("I12: a copy", vec![Event::TwinCalled { node: n(1), call: flotilla_raft::network::Call::Append }]);
 }
 
+#[test]
+fn a_twin_must_not_replace_an_original_that_was_never_away() {
+    let violation = check(&[(60_000, Event::TwinAccepted(n(1)))]).expect_err("nothing has happened to n1");
+    assert!(violation.rule.starts_with("I12: a copy does not replace"), "{violation:?}");
+}
+
 const READ: Request = Request::Read { tag: 'a' };
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_storage::planted::Bug;
-use flotilla_storage::{Done, Log, LogMeta, StorageError};
+use flotilla_storage::{Done, Latency, Log, LogMeta, StorageError};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -112,6 +112,10 @@ impl Log for OpenLog {
 
     fn sync_count(&self) -> u64 {
         0
+    }
+
+    fn sync_times(&self) -> Latency {
+        Latency::default()
     }
 
     fn busy_for(&self) -> Result<Duration, StorageError> {

@@ -15,6 +15,7 @@ use uuid::Uuid;
 
 use super::{Machine, TWIN, World};
 use crate::disk::Disk;
+use crate::dns::address_of;
 use crate::history::{Event, Id};
 use crate::network::Disturbance;
 use crate::plan::{Fault, Kind, NODES_MAX, Target};
@@ -80,7 +81,7 @@ impl World {
     fn begin(&mut self, fault: Fault, ongoing: &mut Ongoing) -> bool {
         let targets: Vec<usize> = match fault.target {
             Target::Node(number) => self.machines.contains_key(&number).then_some(number).into_iter().collect(),
-            Target::Leader => self.running().filter(|one| one.leads()).map(|one| one.host.machine).take(1).collect(),
+            Target::Leader => self.running().filter(|one| one.leads()).map(|one| one.host.machine()).take(1).collect(),
             Target::All => self.machines.keys().copied().filter(|number| *number != TWIN).collect(),
         };
         if targets.is_empty() || !self.allows(fault, &targets, ongoing) {
@@ -110,17 +111,31 @@ impl World {
                 matches!(fault.kind, Kind::Delay | Kind::Repeat) && fault.amount <= 50
             }
             Kind::Clone if !self.is_calm(ongoing) || !members.contains(&self.machines[&targets[0]].id()) => false,
+            // An operator vouches that no original runs anywhere.
+            Kind::Confirm => !self.machines.contains_key(&TWIN),
+            // Without the id of its cluster, a node may be one of those that are still creating it.
+            Kind::Readdress => {
+                let is_free = |number: &usize| {
+                    !self.machines.contains_key(&TWIN) || self.dns.address_of(TWIN) != address_of(*number, fault.amount)
+                };
+                let has_cluster = |number: &usize| self.machines[number].disk.lock().cluster_id.is_some();
+                !self.has_old_disk(ongoing) && targets.iter().all(|number| is_free(number) && has_cluster(number))
+            }
             // The others only remember in memory that a disk is an older copy.
             Kind::Kill | Kind::Stop | Kind::Move | Kind::Release => !self.has_old_disk(ongoing),
             // The time of the state follows the majority of the clocks.
             Kind::Jump | Kind::Drift => is_one && ongoing.wrong_clock.is_none_or(|number| number == targets[0]),
             Kind::Join => !members.is_empty() && self.free_machine().is_some(),
             Kind::Remove | Kind::ForceRemove => is_one && (&members - &self.leaving()).len() >= 3,
-            Kind::LoseDisk => is_one && self.survives_a_lost_disk(),
+            Kind::LoseDisk => is_one && !self.machines.contains_key(&TWIN) && self.survives_a_lost_disk(),
             Kind::OldDisk => is_one && ongoing.copy.is_none(),
             // A copy of an empty disk cannot be told from the original.
             Kind::Twin | Kind::Clone => {
-                is_one && !self.machines.contains_key(&TWIN) && self.machines[&targets[0]].disk.lock().log.end() > 0
+                let original = &self.machines[&targets[0]];
+                is_one
+                    && !self.machines.contains_key(&TWIN)
+                    && !self.lost.contains(&original.id())
+                    && original.disk.lock().log.end() > 0
             }
             _ => true,
         }
@@ -129,7 +144,8 @@ impl World {
     fn hit(&mut self, number: usize, fault: Fault, ongoing: &mut Ongoing) {
         let (Some(machine), until_ms) = (self.machines.get_mut(&number), fault.at_ms + fault.for_ms) else { return };
         let (node, process) = (machine.id(), machine.process.as_mut());
-        if matches!(fault.kind, Kind::Kill | Kind::Stop | Kind::Move | Kind::Release | Kind::LoseDisk) {
+        if matches!(fault.kind, Kind::Kill | Kind::Stop | Kind::Move | Kind::Readdress | Kind::Release | Kind::LoseDisk)
+        {
             machine.down_until_ms = machine.down_until_ms.max(until_ms);
         }
         match (fault.kind, process) {
@@ -156,7 +172,14 @@ impl World {
                 self.kill(number);
                 self.dns.move_machine(number, until_ms + fault.amount.unsigned_abs());
             }
+            (Kind::Readdress, _) => {
+                self.kill(number);
+                self.dns.assign(number, address_of(number, fault.amount));
+            }
+            (Kind::Confirm, _) => self.confirm(),
             (Kind::Twin | Kind::Clone, _) => {
+                self.twin_was_member = false;
+                self.dns.assign(TWIN, address_of(TWIN, fault.at_ms as i64));
                 self.clone_deaf_until_ms = (fault.kind == Kind::Clone).then_some(until_ms);
                 let (disk, highest) = (Arc::new(Mutex::new(copy_of(machine, &mut self.random))), machine.highest);
                 let twin = Machine { hardware: Arc::default(), disk, highest, process: None, down_until_ms: 0 };
@@ -209,7 +232,7 @@ impl World {
                 && matches!(event, Event::Applied { node: by, revision, .. } if *by == node && *revision > end)
         };
         if self.is_calm(ongoing)
-            && self.clone_deaf_until_ms.is_none()
+            && !self.machines.contains_key(&TWIN)
             && self.members.1.all().contains(&node)
             && self.survives_a_lost_disk()
             && self.history.read(|all| all.iter().any(had_more))
@@ -224,9 +247,12 @@ impl World {
     fn is_calm(&self, ongoing: &Ongoing) -> bool {
         let members = self.members.1.all();
         let processes = self.machines.values().filter_map(|machine| machine.process.as_ref());
-        let running = processes.filter(|one| one.consensus().is_some() && !one.host.is_twin());
+        let running = processes.filter(|one| one.consensus().is_some() && one.host.machine() != TWIN);
         let steady = running.filter(|one| members.contains(&one.host.id) && !one.host.power.will_fail()).count();
-        self.now_ms() > ongoing.disturbed_until_ms.max(self.dns.stale_until_ms()) + CALM_MS && steady == members.len()
+        let is_known = |node: &Id| self.addresses.get(node) == Some(&self.dns.address_of(node.machine()));
+        self.now_ms() > ongoing.disturbed_until_ms.max(self.dns.stale_until_ms()).max(self.moved_ms) + CALM_MS
+            && steady == members.len()
+            && members.iter().all(is_known)
     }
 
     fn replace_disk(&mut self, number: usize, disk: Arc<Mutex<Disk>>) {

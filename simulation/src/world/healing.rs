@@ -16,6 +16,9 @@ const HEALED_WITHIN_MS: u64 = 60_000;
 /// How often to check whether it has.
 const LOOK_EACH_MS: u64 = 100;
 
+/// How long an operator gives a leader to accept the nodes that have moved.
+const CONFIRM_EACH_MS: u64 = 5000;
+
 impl World {
     /// Ends the run: with the state of each member, or with what has not healed.
     pub(super) fn heal(&mut self) {
@@ -26,6 +29,9 @@ impl World {
             (0..LOOK_EACH_MS).for_each(|_| self.tick());
             self.undrain();
             self.remove_orphan();
+            if (self.now_ms() - began_ms) % CONFIRM_EACH_MS == 0 {
+                self.confirm_if_asked();
+            }
             lacks = self.lacks(began_ms);
         }
         self.history.record(Event::Ended(lacks));
@@ -96,6 +102,9 @@ impl World {
             };
             if consensus.applied_index() < revision {
                 return Some(format!("{node} has not applied revision {revision}"));
+            }
+            if self.addresses.get(&node) != Some(&consensus.record().peer_address) {
+                return Some(format!("the cluster lacks the address of {node}"));
             }
             if upgrades && consensus.level() < NEWEST {
                 return Some("the upgrade is not complete".into());

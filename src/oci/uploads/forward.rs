@@ -20,7 +20,6 @@ use crate::blobs::{BodyError, Pieces};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::FLOTILLA_ACTOR;
-use crate::http::request_id;
 use crate::peer_client::{PeerError, UploadTarget};
 use crate::uploads::{UploadError, Uploads};
 
@@ -94,9 +93,6 @@ async fn exchange(
 ) -> Result<Result<reqwest::Response, PeerError>, HttpError> {
     let method = reqwest_method(request.method());
     let mut headers = copied(request.headers(), &REQUEST_HEADERS);
-    if let Some(id) = request_id::current().and_then(|id| id.parse().ok()) {
-        headers.insert(reqwest::header::HeaderName::from_static(request_id::NAME), id);
-    }
     if let Ok(actor) = reqwest::header::HeaderValue::from_bytes(actor::current().as_bytes()) {
         headers.insert(reqwest::header::HeaderName::from_static(FLOTILLA_ACTOR), actor);
     }

@@ -1,12 +1,13 @@
 //! Fills an arrival: asks one source after another for the bytes that are still missing.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft::Member;
 use flotilla_storage::{Digest, StorageError};
-use futures::future;
+use futures::{FutureExt as _, future};
 
 use super::attempts::Attempts;
 use super::source::Incoming;
@@ -24,7 +25,8 @@ const FIRST_PIECE: usize = 4 << 10;
 impl BlobDownload {
     /// Fetches the blob, tells its readers how that ended, and removes the arrival.
     pub(super) async fn run(self) {
-        let end = self.fetch().await;
+        // After a panic, the next request must be able to begin again.
+        let end = AssertUnwindSafe(self.fetch()).catch_unwind().await.unwrap_or_else(|_| Err(RemoteError::panicked()));
         let Self { fetcher, cached, digest, progress, .. } = self;
         if let Err(problem) = &end {
             tracing::warn!(error = %problem, repository = %cached.repository, %digest, "cannot fetch a blob");

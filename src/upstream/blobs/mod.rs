@@ -32,6 +32,7 @@ use flotilla_storage::{Digest, StorageError};
 use tokio::sync::watch;
 
 use crate::remote::RemoteError;
+use crate::request_id;
 use crate::upstream::{Cached, Fetcher};
 pub(super) use arrival::Arrival;
 use arrival::Progress;
@@ -106,7 +107,7 @@ impl Fetcher {
                 let download =
                     BlobDownload { fetcher: self.clone(), cached: cached.clone(), digest, for_peer, progress };
                 // It continues if all clients disconnect.
-                tokio::spawn(actor::on_behalf_of(cached.actor(), download.run()));
+                tokio::spawn(request_id::keep(actor::on_behalf_of(cached.actor(), download.run())));
                 Ok(free.insert(arrival).clone())
             }
         }

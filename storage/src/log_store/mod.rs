@@ -24,6 +24,7 @@ use bytes::Bytes;
 
 use crate::database::{Database, Options};
 use crate::error::StorageError;
+use crate::latency::Latency;
 use pending::Operation;
 use queue::Shared;
 use sentinel::Sentinel;
@@ -103,6 +104,9 @@ pub trait Log: Send + Sync {
 
     /// The number of flushes since the log was opened.
     fn sync_count(&self) -> u64;
+
+    /// How long the flushes take.
+    fn sync_times(&self) -> Latency;
 
     /// How long the writer thread has been busy with its current write; zero if it is idle. Never blocks.
     ///
@@ -212,6 +216,10 @@ impl Log for LogStore {
 
     fn sync_count(&self) -> u64 {
         self.shared().sync_count.load(Ordering::Relaxed)
+    }
+
+    fn sync_times(&self) -> Latency {
+        self.shared().sync_times.clone()
     }
 
     fn busy_for(&self) -> Result<Duration, StorageError> {

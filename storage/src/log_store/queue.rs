@@ -14,6 +14,7 @@ use super::rows::{self, Contents, MAX_META_BYTES};
 use super::sentinel::{Mark, Sentinel};
 use crate::database::Database;
 use crate::error::StorageError;
+use crate::latency::Latency;
 use crate::pulse::Pulse;
 
 /// The largest payload that is written with one flush, in bytes, so that a batch is small compared to sled's cache.
@@ -28,6 +29,7 @@ pub(super) struct Shared {
     pub(super) sentinel: Sentinel,
     pub(super) size_bytes: AtomicU64,
     pub(super) sync_count: AtomicU64,
+    pub(super) sync_times: Latency,
     /// For the writer: what was durable at the start, and the floor of an unfinished purge.
     pub(super) start: (Mark, Option<u64>),
     pub(super) writer: OnceLock<ThreadId>,
@@ -46,6 +48,7 @@ impl Shared {
             sentinel,
             size_bytes: AtomicU64::new(contents.size_bytes),
             sync_count: AtomicU64::new(0),
+            sync_times: Latency::default(),
             start,
             writer: OnceLock::new(),
             pulse: Pulse::default(),

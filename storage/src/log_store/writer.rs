@@ -81,9 +81,11 @@ impl Writer<'_> {
         let Some(last_sequence) = last_sequence else {
             return Ok(());
         };
+        let began = std::time::Instant::now();
         if !Bug::AcknowledgeBeforeSync.is_planted() {
             self.shared.database.run("flushing the log", |db| db.flush())?;
         }
+        self.shared.sync_times.observe(began.elapsed());
         self.shared.sync_count.fetch_add(1, Ordering::Relaxed);
         self.shared.sentinel.advance(self.mark);
         self.shared.settle(last_sequence, self.mark.next_index);

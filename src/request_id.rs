@@ -2,6 +2,7 @@
 
 use actix_web::dev::ServiceRequest;
 use actix_web::http::header::{HeaderName, HeaderValue};
+use futures::future::Either;
 use uuid::Uuid;
 
 /// The header, in requests and responses.
@@ -34,6 +35,28 @@ fn is_plain(id: &HeaderValue) -> bool {
 /// Runs work for the request with this id.
 pub(crate) async fn with<T>(id: HeaderValue, work: impl Future<Output = T>) -> T {
     CURRENT.scope(id, work).await
+}
+
+/// Runs work that does not wait, for the request with this id.
+pub(crate) fn during<T>(id: Option<HeaderValue>, work: impl FnOnce() -> T) -> T {
+    match id {
+        Some(id) => CURRENT.sync_scope(id, work),
+        None => work(),
+    }
+}
+
+/// Lets work keep the id of the current request in another task.
+pub(crate) fn keep<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
+    match CURRENT.try_get() {
+        Ok(id) => Either::Left(CURRENT.scope(id, work)),
+        Err(_) => Either::Right(work),
+    }
+}
+
+/// Lets work keep the id of the current request on another thread.
+pub(crate) fn keep_in_thread<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let id = CURRENT.try_get().ok();
+    move || during(id, work)
 }
 
 /// The id of the current request; `None` outside of one.

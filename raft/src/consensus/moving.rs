@@ -1,0 +1,262 @@
+//! A member announces its name and addresses if they differ from those that the cluster has (ADR 0019).
+//!
+//! A copy of a data directory at another address looks like a node that has moved. So such a node is held: it neither stands
+//! for election nor answers for its id, until the leader has vouched for it ([`super::vouching`]) or an operator has
+//! confirmed the move.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
+
+use super::{Absence, Consensus};
+use crate::member::{Member, NodeId, NodeRecord};
+use crate::network::{AnnounceReply, Announcement, Call, Identity, MoveState, RaftClient};
+
+/// The pause between two announcements.
+pub(super) const ANNOUNCED_EACH: Duration = Duration::from_millis(500);
+
+/// How long the leader may take to decide, and any other call.
+const DECISION_LIMIT: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+
+/// A node that no leader has called for this long asks whether the cluster looks for it elsewhere.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(3);
+
+/// How long an operator's confirmation counts. The election and the change of the members take a few seconds.
+const CONFIRMED_FOR: Duration = Duration::from_secs(60);
+
+/// What a node knows about its own move.
+pub(super) struct OwnMove {
+    state: MoveState,
+    /// When the state last changed.
+    since: Instant,
+    /// When a leader last called.
+    called: Instant,
+    /// Why the leader has not taken the record; `None` if no leader has answered.
+    obstacle: Option<String>,
+}
+
+impl OwnMove {
+    pub(super) fn new(has_moved: bool) -> Self {
+        let state = if has_moved { MoveState::Held } else { MoveState::Settled };
+        Self { state, since: Instant::now(), called: Instant::now(), obstacle: None }
+    }
+}
+
+/// The newest members that the nodes at these addresses have applied, with their revision, if they include `id`.
+pub(super) async fn members_with(
+    client: &RaftClient,
+    id: NodeId,
+    addresses: impl IntoIterator<Item = &String>,
+) -> Option<(u64, Vec<Member>)> {
+    let asked = addresses.into_iter().map(|address| client.call(address, None, Call::Members, &(), ANSWER_LIMIT));
+    // Releases before 0.14 refuse this call.
+    let answers = join_all(asked).await.into_iter().filter_map(Result::<(u64, Vec<Member>), _>::ok);
+    answers.filter(|(_, members)| members.iter().any(|member| member.id == id)).max_by_key(|(revision, _)| *revision)
+}
+
+impl Consensus {
+    /// Whether this node has another address than its cluster knows, and may not take part yet.
+    pub fn is_held(&self) -> bool {
+        self.inner.own_move.lock().state == MoveState::Held
+    }
+
+    /// What this node waits for while it is held, and what an operator can do.
+    pub fn why_held(&self) -> Option<Absence> {
+        if !self.is_held() {
+            return None;
+        }
+        let (own, logged) = (&self.record().peer_address, self.inner.routes.logged(self.node_id()));
+        let former = logged.map(|record| record.peer_address).filter(|former| former != own);
+        let moved = format!("this node has moved{} to {own}", former.map_or(String::new(), |at| format!(" from {at}")));
+        Some(match &self.inner.own_move.lock().obstacle {
+            Some(obstacle) => Absence {
+                reason: format!("{moved}, but the leader does not accept that yet: {obstacle}"),
+                remedy: "The node keeps asking. Keep its data directory",
+            },
+            None => Absence {
+                reason: format!("{moved}, and finds no leader that can vouch for it"),
+                remedy: "Start the other nodes, with all new addresses in `peers`. If half of the nodes or more have moved, and \
+                         nothing runs at their old addresses, run `flotilla cluster confirm-move` once",
+            },
+        })
+    }
+
+    /// Why the cluster does not take this node's changed name or URL.
+    pub fn why_record_is_refused(&self) -> Option<String> {
+        let own_move = self.inner.own_move.lock();
+        own_move.obstacle.clone().filter(|_| own_move.state == MoveState::Settled)
+    }
+
+    /// Lets the members that have moved take part although no leader can vouch for them. Returns their records.
+    ///
+    /// # Errors
+    /// What the operator has to do first.
+    pub async fn confirm_move(&self) -> Result<Vec<NodeRecord>, String> {
+        let logged = self.raft().metrics().borrow_watched().membership_config.clone();
+        let running = self.running_members().await;
+        for (id, former) in logged.nodes() {
+            let Some(record) = running.get(id) else { continue };
+            if self.has_twin_at(*id, &former.peer_address, record).await {
+                return Err(format!(
+                    "{} runs both at {} and at {}: stop the one with the copy of the data directory",
+                    record.name, former.peer_address, record.peer_address
+                ));
+            }
+        }
+        let (present, absent): (Vec<_>, Vec<_>) = logged.voter_ids().partition(|id| running.contains_key(id));
+        if present.len() <= absent.len() {
+            let names: Vec<_> = absent.iter().filter_map(|id| Some(logged.get_node(id)?.name.as_str())).collect();
+            return Err(format!(
+                "a majority of the voters must run, but {} cannot be found. Start them, list their new addresses in `peers`, \
+                 and check that each answers at its `peer_advertise`",
+                names.join(", ")
+            ));
+        }
+        let confirmed = running.into_iter().map(async |(id, record)| {
+            let was_held = if id == self.node_id() {
+                Ok(self.move_confirmed())
+            } else {
+                self.client().call(&record.peer_address, Some(id), Call::ConfirmMove, &(), ANSWER_LIMIT).await
+            };
+            matches!(was_held, Ok(true)).then_some(record)
+        });
+        Ok(join_all(confirmed).await.into_iter().flatten().collect())
+    }
+
+    /// This node, and the members that answer at the addresses that they advertise.
+    async fn running_members(&self) -> BTreeMap<NodeId, NodeRecord> {
+        let asked = self.known_addresses().into_iter().map(async |address| {
+            let Identity { id, record, .. } = self.identity_of(&address, ANSWER_LIMIT).await.ok()?;
+            self.inner.routes.logged(id)?;
+            let there = self.identity_of(&record.peer_address, ANSWER_LIMIT).await.ok()?;
+            (there.id == id).then_some((id, record))
+        });
+        let own = (self.node_id(), self.record().clone());
+        join_all(asked).await.into_iter().flatten().chain([own]).collect()
+    }
+
+    /// Whether a process with this id answers at `former`, other than the one with the record `moved`.
+    pub(super) async fn has_twin_at(&self, id: NodeId, former: &str, moved: &NodeRecord) -> bool {
+        if former == moved.peer_address {
+            return false;
+        }
+        let found = self.identity_of(former, ANSWER_LIMIT).await;
+        found.is_ok_and(|found| found.id == id && found.record.peer_address != moved.peer_address)
+    }
+
+    /// Takes an operator's confirmation. Returns whether this node needed it.
+    pub(super) fn move_confirmed(&self) -> bool {
+        let is_needed = self.inner.own_move.lock().state != MoveState::Settled;
+        if is_needed {
+            self.set_move_state(MoveState::Confirmed);
+        }
+        is_needed
+    }
+
+    /// Records that a leader has called this node.
+    pub(super) fn called_by_leader(&self) {
+        self.inner.own_move.lock().called = Instant::now();
+    }
+
+    fn set_move_state(&self, state: MoveState) {
+        let mut own_move = self.inner.own_move.lock();
+        (own_move.state, own_move.since, own_move.obstacle) = (state, Instant::now(), None);
+        self.raft().runtime_config().elect(state != MoveState::Held);
+    }
+
+    /// Tells the others where this node is, if they may not know.
+    pub(super) async fn announce_itself(self) -> Result<(), Infallible> {
+        let Some(state) = self.state_to_announce() else { return Ok(()) };
+        let addresses = self.known_addresses();
+        if state == MoveState::Held && self.is_only_voter(&addresses).await {
+            self.set_move_state(MoveState::Confirmed);
+            return Ok(());
+        }
+        let Some(announcement) = self.announcement(state).await else { return Ok(()) };
+        let mut replies = self.announce(&announcement, &addresses).await;
+        let leaders = replies.iter().filter_map(|reply| match reply {
+            AnnounceReply::NotLeader(Some(leader)) if !addresses.contains(leader) => Some(leader.clone()),
+            _ => None,
+        });
+        replies.extend(self.announce(&announcement, &leaders.collect()).await);
+        if self.leader() == Some(self.node_id()) {
+            replies.push(self.announced(announcement).await);
+        }
+        // An operator has confirmed the move in the meantime, so the replies concern an earlier log.
+        if self.inner.own_move.lock().state != state {
+            return Ok(());
+        }
+        let mut obstacle = None;
+        for reply in replies {
+            match reply {
+                AnnounceReply::NotLeader(_) => {}
+                AnnounceReply::Hold => self.set_move_state(MoveState::Held),
+                AnnounceReply::Accepted => self.set_move_state(MoveState::Settled),
+                AnnounceReply::NotYet(reason) => obstacle = Some(reason),
+                AnnounceReply::Stop(reason) => self.stop_because(reason),
+            }
+        }
+        self.inner.own_move.lock().obstacle = obstacle;
+        Ok(())
+    }
+
+    /// `None` if there is nothing to announce.
+    fn state_to_announce(&self) -> Option<MoveState> {
+        let (state, since, called) = {
+            let own_move = self.inner.own_move.lock();
+            (own_move.state, own_move.since, own_move.called)
+        };
+        if state == MoveState::Confirmed && since.elapsed() > CONFIRMED_FOR {
+            self.set_move_state(MoveState::Held);
+            return Some(MoveState::Held);
+        }
+        let differs = self.inner.routes.logged(self.node_id()).is_some_and(|record| record != *self.record());
+        let is_forgotten = called.elapsed() > FORGOTTEN_AFTER
+            && self.leader() != Some(self.node_id())
+            && !self.other_members().is_empty();
+        if state != MoveState::Settled || differs || is_forgotten {
+            return Some(state);
+        }
+        self.inner.own_move.lock().obstacle = None;
+        None
+    }
+
+    /// Whether nobody else could vouch for this node. An old copy from before the cluster grew only looks like that.
+    async fn is_only_voter(&self, peers: &BTreeSet<String>) -> bool {
+        let logged = self.raft().metrics().borrow_watched().membership_config.clone();
+        let Some(former) = logged.get_node(&self.node_id()) else { return false };
+        logged.voter_ids().eq([self.node_id()])
+            && !self.has_twin_at(self.node_id(), &former.peer_address, self.record()).await
+            && members_with(self.client(), self.node_id(), peers)
+                .await
+                .is_none_or(|(revision, _)| revision <= self.status().log_end.1)
+    }
+
+    /// `None` if openraft has stopped.
+    async fn announcement(&self, state: MoveState) -> Option<Announcement> {
+        let position = self.raft().with_raft_state(|state| {
+            (state.vote_ref().leader_id.term, state.log_ids.last().map_or(0, |last| last.index))
+        });
+        let (term, log_end) = position.await.ok()?;
+        Some(Announcement { id: self.node_id(), record: self.record().clone(), state, term, log_end })
+    }
+
+    async fn announce(&self, announcement: &Announcement, addresses: &BTreeSet<String>) -> Vec<AnnounceReply> {
+        let call = |address| self.client().call(address, None, Call::Announce, announcement, DECISION_LIMIT);
+        // Releases before 0.14 refuse this call.
+        join_all(addresses.iter().map(|address| call(address))).await.into_iter().flatten().collect()
+    }
+
+    /// Where other members may be, or the original of this node: by the membership, and by the configuration.
+    fn known_addresses(&self) -> BTreeSet<String> {
+        let members = self.other_members().into_iter().map(|(_, address)| address);
+        let former = self.inner.routes.logged(self.node_id()).map(|record| record.peer_address);
+        let all = members.chain(former).chain(self.options().peers.iter().cloned());
+        all.filter(|address| *address != self.record().peer_address).collect()
+    }
+}

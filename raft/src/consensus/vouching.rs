@@ -1,0 +1,126 @@
+//! The leader's side of a move (ADR 0019): it checks that a member at a new address is not a copy, and records the address.
+//!
+//! The member is held until that is committed, so a majority of the *other* voters has the entry. If its original was only cut
+//! off, it lacks the entry, and can neither win an election nor complete a quorum.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flotilla_storage::planted::Bug;
+use openraft::ChangeMembers;
+use tokio::time::Instant;
+
+use super::moving::ANSWER_LIMIT;
+use super::{Consensus, older_disk, recognition};
+use crate::member::{NodeId, NodeRecord};
+use crate::network::{AnnounceReply, Announcement, MoveState, ReadIndexReply};
+
+/// How long the old address must have been silent, unless it refuses connections.
+const SILENT_FOR: Duration = Duration::from_secs(3);
+
+/// How long an announcement shows that a member waits at a new address.
+const WAITS_FOR: Duration = Duration::from_secs(5);
+
+impl Consensus {
+    /// The new address at which a member waits to be accepted.
+    pub(super) fn waits_at(&self, id: NodeId) -> Option<String> {
+        let held = self.inner.held_members.lock();
+        held.get(&id).filter(|(_, at)| at.elapsed() < WAITS_FOR).map(|(address, _)| address.clone())
+    }
+
+    /// Answers an announcement.
+    pub(super) async fn announced(&self, announcement: Announcement) -> AnnounceReply {
+        let Announcement { id, record, state, .. } = &announcement;
+        // The caller may belong to another cluster. If it was removed, pings tell it.
+        let Some(logged) = self.inner.routes.logged(*id) else { return AnnounceReply::NotLeader(None) };
+        match state {
+            MoveState::Settled if logged == *record => return AnnounceReply::NotLeader(None),
+            MoveState::Settled => {}
+            MoveState::Confirmed => self.inner.routes.detour(*id, &record.peer_address),
+            MoveState::Held => {
+                let mut held = self.inner.held_members.lock();
+                held.retain(|_, (_, at)| at.elapsed() < WAITS_FOR);
+                held.insert(*id, (record.peer_address.clone(), Instant::now()));
+            }
+        }
+        if self.leader() != Some(self.node_id()) {
+            let leader = self.leader().and_then(|leader| self.inner.routes.logged(leader));
+            return AnnounceReply::NotLeader(leader.map(|leader| leader.peer_address));
+        }
+        // What a deposed leader knows about the member's log and address may be out of date.
+        let confirmed = tokio::time::timeout(ANSWER_LIMIT, self.read_index_here()).await;
+        let Ok(ReadIndexReply::Index(index)) = confirmed else { return AnnounceReply::NotLeader(None) };
+        if !self.wait_applied(index, ANSWER_LIMIT).await {
+            return AnnounceReply::NotLeader(None);
+        }
+        self.vouch(&announcement).await.unwrap_or_else(AnnounceReply::NotYet)
+    }
+
+    /// The error is the reason why the member has to wait.
+    async fn vouch(&self, announcement: &Announcement) -> Result<AnnounceReply, String> {
+        let Announcement { id, record, state, .. } = announcement;
+        let known = self.agreed_record(*id)?;
+        let has_moved = known.peer_address != record.peer_address;
+        let is_own = *id == self.node_id();
+        if is_own && record.peer_address != self.record().peer_address {
+            return Ok(AnnounceReply::Stop(recognition::runs_at(*id, &self.record().peer_address)));
+        }
+        if has_moved && *state == MoveState::Settled {
+            return Ok(AnnounceReply::Hold);
+        }
+        if !is_own && *state != MoveState::Settled && !Bug::TrustMoves.is_planted() {
+            if self.has_twin_at(*id, &known.peer_address, record).await {
+                return Ok(AnnounceReply::Stop(recognition::runs_at(*id, &known.peer_address)));
+            }
+            if has_moved && self.inner.liveness.answered_within(*id, SILENT_FOR) {
+                return Err(format!("it has just answered at {}", known.peer_address));
+            }
+            if let Some(reason) = self.why_outdated(announcement, &known) {
+                return Ok(AnnounceReply::Stop(reason));
+            }
+            self.dial_back(*id, record).await?;
+        }
+        let is_taken = self.members().iter().any(|member| member.id != *id && member.record.name == record.name);
+        if is_taken && known.name != record.name {
+            return Err(format!("another node is called {}: give this one another `name`", record.name));
+        }
+        if known != *record {
+            self.replace_record(*id, &known, record).await?;
+        }
+        Ok(AnnounceReply::Accepted)
+    }
+
+    /// A member's record, unless a change of it is under way.
+    fn agreed_record(&self, id: NodeId) -> Result<NodeRecord, String> {
+        let applied = self.members().iter().find(|member| member.id == id).map(|member| member.record.clone());
+        let agreed = applied.filter(|applied| self.inner.routes.logged(id).as_ref() == Some(applied));
+        agreed.ok_or_else(|| "the members are being changed".into())
+    }
+
+    /// Why the announcing node must stop, if it lacks log entries or a vote that its id had confirmed (I11).
+    fn why_outdated(&self, announcement: &Announcement, known: &NodeRecord) -> Option<String> {
+        let Announcement { id, term, log_end, .. } = *announcement;
+        let confirmed = &self.inner.confirmed;
+        let expected = confirmed.expected(id, self.status().term);
+        // After a confirmation, the node gets entries already, so its announcement may be behind.
+        let is_outdated = announcement.state == MoveState::Held && (log_end < expected || term < confirmed.term(id));
+        is_outdated.then(|| older_disk::reason_elsewhere(&known.peer_address))
+    }
+
+    async fn replace_record(&self, id: NodeId, known: &NodeRecord, record: &NodeRecord) -> Result<(), String> {
+        // Setting the record of a member that has just been removed would add it again.
+        let _removing = self.removing().try_lock().map_err(|_| "a node is being removed")?;
+        if self.agreed_record(id)? != *known {
+            return Err("the members are being changed".into());
+        }
+        // The entry must not reach the old address, whose confirmation would count.
+        self.inner.routes.detour(id, &record.peer_address);
+        let change = self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, record.clone())])));
+        let changed = tokio::time::timeout(ANSWER_LIMIT, change).await;
+        changed.map_err(|_| "too few of the other voters answer")??;
+        let NodeRecord { name, peer_address, url } = record;
+        let node_id = format!("{id:012x}");
+        tracing::info!(node_id, name, peer_address, url, "a node has changed its name or its addresses");
+        Ok(())
+    }
+}

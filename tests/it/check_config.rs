@@ -1,0 +1,63 @@
+//! `flotilla check-config` finds what a start would find.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Result, ensure};
+use chaos_tests::cluster::{binary, new_secret};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+/// Runs the command after a line of shell. Returns its exit status and its complaints.
+fn check(folder: &Path, before: &str, flags: &str) -> Result<(Option<i32>, String)> {
+    let script = format!("{before}\nexec \"$0\" check-config {flags}");
+    let output = Command::new("bash").current_dir(folder).args(["-c", &script]).arg(binary()?).output()?;
+    Ok((output.status.code(), String::from_utf8(output.stderr)?))
+}
+
+/// Writes `NAME.crt` without its issuer, and `NAME.pem` with it.
+fn issue(folder: &Path, name: &str, key: &KeyPair, ends: SystemTime) -> Result<()> {
+    let (authority_key, mut authority) = (KeyPair::generate()?, CertificateParams::default());
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, "Intermediate");
+    let chain = authority.self_signed(&authority_key)?.pem();
+    let mut wanted = CertificateParams::new(["127.0.0.1".to_owned()])?;
+    wanted.not_after = ends.into();
+    let own = wanted.signed_by(key, &Issuer::new(authority, authority_key))?.pem();
+    fs::write(folder.join(format!("{name}.crt")), &own)?;
+    Ok(fs::write(folder.join(format!("{name}.pem")), [own, chain].concat())?)
+}
+
+#[test]
+fn certificates_names_limits_and_settings_without_effect_are_reported() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let (folder, key, day) = (temporary.path(), KeyPair::generate()?, Duration::from_secs(24 * 60 * 60));
+    fs::write(folder.join("key"), key.serialize_pem())?;
+    fs::write(folder.join("secret"), new_secret(&binary()?)?)?;
+    issue(folder, "good", &key, SystemTime::now() + 90 * day)?;
+    issue(folder, "old", &key, SystemTime::now() - day)?;
+    let tls = "--tls-enabled true --tls-key key --tls-cert";
+    // No resolver accepts a label of this length, so no server is asked.
+    let nowhere = format!("{}.invalid:7000", "a".repeat(64));
+    let (status, said) = check(folder, "", &format!("{tls} good.pem"))?;
+    ensure!(status == Some(0) && !said.contains("tls."), "{said}");
+    for (before, flags, expected_status, words) in [
+        ("", format!("{tls} old.pem"), 2, "the certificate expired at"),
+        ("", format!("{tls} good.crt"), 0, "lacks the certificate of its issuer"),
+        ("", format!("{tls} good.pem --advertise-url https://n1.example"), 2, "not valid for n1.example"),
+        ("", "--tls-key key --tls-cert good.pem".into(), 2, "where the node serves plain HTTP"),
+        ("", "--tls-enabled true --secret-file secret --tls-names n1.example".into(), 2, "may not issue it"),
+        ("", format!("--peer-advertise {nowhere}"), 0, "no such host"),
+        ("", "--peer-advertise 127.0.0.1:7001".into(), 0, "if something forwards 127.0.0.1:7001"),
+        ("", "--listen 192.0.2.1:5000".into(), 0, "not an address of this machine"),
+        ("", "--auth off --audit-stdout true".into(), 0, "has no effect"),
+        ("", "--min-free 1PiB".into(), 0, "pushes would be refused"),
+        ("ulimit -n 256", String::new(), 0, "limit of open files is 256"),
+        ("ulimit -d 200000", String::new(), 0, "memory is limited to"),
+    ] {
+        let (status, said) = check(folder, before, &flags)?;
+        ensure!(status == Some(expected_status) && said.contains(words), "{before} {flags}: {status:?} {said}");
+    }
+    Ok(())
+}
