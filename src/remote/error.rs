@@ -140,6 +140,7 @@ impl From<RemoteError> for HttpError {
             403 => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
             404 => Self::not_found(Code::ManifestUnknown, message),
             429 => Self::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message),
+            500 => Self::internal(),
             502 => Self::new(StatusCode::BAD_GATEWAY, Code::Unavailable, message),
             _ if retry_after.is_some() => Self::new(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, message),
             _ => return Self::unavailable(message),
