@@ -90,7 +90,8 @@ fn complete_version(
     let images = ImageGraph::new(registry, repository);
     let versions = registry.tag_history(repository, tag, None, VERSIONS_MAX)?;
     for (number, digest) in versions.into_iter().filter_map(|(_, version)| version.digest).enumerate() {
-        if images.has_complete_platform(digest)? {
+        // The tag may have moved to the fix for a blocked version.
+        if images.has_complete_platform(digest)? && (number == 0 || !images.has_blocked(digest)?) {
             return Ok(Some(digest).filter(|_| number > 0));
         }
     }

@@ -199,6 +199,36 @@ fn a_cached_tag_stays_stopped_until_its_upstream_has_said_what_it_names() -> Res
 }
 
 #[test]
+fn without_its_upstream_a_fixed_tag_does_not_fall_back_to_the_blocked_version() -> Result<()> {
+    on_registries_with(single(), async |origin, proxy, cluster| {
+        let client = cluster.client();
+        client.apply(&settings(&proxy.url, NAMES)).await?;
+        let (_, mut cached) = push_small(origin, "tool", "v1").await?;
+        cached.repository = "hub/tool".into();
+        until_ok(SOON, "the image is cached", async || {
+            client.verify(&cached).await?;
+            proxy.now(|_| status(503));
+            let pulled = client.verify(&cached).await;
+            proxy.now(|_| None);
+            Ok(pulled?)
+        })
+        .await?;
+        until_ok(SOON, "the upstream is asked again", async || block(cluster, "hub.example/tool:v1").await).await?;
+        let (fix, _) = push_small(origin, "tool", "v1").await?;
+        until_ok(SOON, "the fix is fetched", async || Ok(client.manifest("hub/tool", "v1").await?.expect(&[200])?))
+            .await?;
+        proxy.now(|_| status(503));
+        let stale = until_ok(SOON, "the tag cannot be compared", async || {
+            let reply = client.manifest("hub/tool", "v1").await?;
+            ensure!(reply.status != 200 || reply.header("warning").is_some(), "it is still fresh");
+            Ok(reply)
+        });
+        ensure!(stale.await?.expect(&[200])?.header("docker-content-digest") == Some(fix.digest.as_str()));
+        Ok(())
+    })
+}
+
+#[test]
 fn only_auditors_get_the_evidence_and_the_audit_log_shows_who_tried() -> Result<()> {
     on_cluster_with(Options { nodes: 1, auth: true, ..Options::default() }, async |cluster| {
         let root = cluster.client().logged_in("root", &add(cluster, &["user", "add", "root", "--admin"]).await?);

@@ -258,6 +258,13 @@ impl Liveness {
         answer
     }
 
+    /// Takes the answer of a member that was found at another address than its own, if it says that this node was removed.
+    pub(super) fn heard_elsewhere(&self, pong: Pong, own_index: u64) {
+        if says_removed(&pong, own_index) {
+            self.heard(pong.id, Ok(pong), own_index);
+        }
+    }
+
     fn heard(&self, id: NodeId, answer: Result<Pong, CallError>, own_index: u64) {
         let mut seen = self.shared.seen.lock();
         let entry = seen.entry(id).or_default();

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{Absence, Consensus};
 use crate::member::{Member, NodeId, NodeRecord};
-use crate::network::{AnnounceReply, Announcement, Call, Identity, MoveState, RaftClient};
+use crate::network::{AnnounceReply, Announcement, Call, Identity, MoveState, Pong, RaftClient};
 
 /// The pause between two announcements.
 pub(super) const ANNOUNCED_EACH: Duration = Duration::from_millis(500);
@@ -177,6 +177,7 @@ impl Consensus {
             self.set_move_state(MoveState::Confirmed);
             return Ok(());
         }
+        self.ask_whether_removed().await;
         let Some(announcement) = self.announcement(state).await else { return Ok(()) };
         let mut replies = self.announce(&announcement, &addresses).await;
         let leaders = replies.iter().filter_map(|reply| match reply {
@@ -235,6 +236,19 @@ impl Consensus {
             && members_with(self.client(), self.node_id(), peers)
                 .await
                 .is_none_or(|(revision, _)| revision <= self.status().log_end.1)
+    }
+
+    /// Pings the configured peers that are not at a member's address. If this node was removed and the members have moved since,
+    /// only they can tell it.
+    async fn ask_whether_removed(&self) {
+        let (own, index, members) = (self.node_id(), self.applied_index(), self.members());
+        let is_member = |id| members.iter().any(|member| member.id == id);
+        let is_unknown = |peer: &&String| members.iter().all(|member| member.record.peer_address != **peer);
+        let peers = self.options().peers.iter().filter(is_unknown).filter(|_| is_member(own));
+        let pongs = peers.map(|peer| self.client().call::<_, Pong>(peer, None, Call::Ping, &own, ANSWER_LIMIT));
+        for pong in join_all(pongs).await.into_iter().flatten().filter(|pong| is_member(pong.id)) {
+            self.inner.liveness.heard_elsewhere(pong, index);
+        }
     }
 
     /// `None` if openraft has stopped.

@@ -104,7 +104,9 @@ impl Consensus {
 
     /// A leader knows at once what its followers have confirmed. An entry that is not committed does not count: the next
     /// leader may remove it.
-    fn follow_replication(&self) {
+    pub(super) fn follow_replication(&self) {
+        let progress = self.inner.watches.progress.borrow().clone();
+        self.inner.confirmed.follow(&progress.members, progress.layout_revision);
         let metrics = self.raft().metrics().borrow_watched().clone();
         let committed = metrics.cluster_committed.map_or(0, |log_id| log_id.index);
         for (id, matched) in metrics.replication.into_iter().flatten() {
@@ -133,14 +135,14 @@ impl Consensus {
             ticks.tick().await;
             task.begin(SHORT_ROUND);
             self.follow_replication();
-            let members = self.members();
-            self.inner.confirmed.retain(|id| members.iter().any(|member| member.id == id));
             let known = self.report_log().await;
             // Asked only now, because the log may have grown since the report.
             let last = self.raft().with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index)).await;
             let Ok(last) = last else { return };
             task.succeeded();
-            if known > last {
+            // Until a node has the entry with its new address, the others may speak of the process at the old one.
+            let logged = self.inner.routes.logged(self.node_id());
+            if known > last && logged.is_none_or(|record| record.peer_address == self.record().peer_address) {
                 if let Some(address) = moved_to(self.client(), self.options(), &self.other_members()).await {
                     return self.stop_because(reason_elsewhere(&address));
                 }

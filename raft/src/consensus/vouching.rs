@@ -72,13 +72,14 @@ impl Consensus {
             if self.has_twin_at(*id, &known.peer_address, record).await {
                 return Ok(AnnounceReply::Stop(recognition::runs_at(*id, &known.peer_address)));
             }
+            self.dial_back(*id, record).await?;
+            // Nothing waits from here to the detour, after which answers from the old address are ignored.
             if has_moved && self.inner.liveness.answered_within(*id, SILENT_FOR) {
                 return Err(format!("it has just answered at {}", known.peer_address));
             }
             if let Some(reason) = self.why_outdated(announcement, &known) {
                 return Ok(AnnounceReply::Stop(reason));
             }
-            self.dial_back(*id, record).await?;
         }
         let is_taken = self.members().iter().any(|member| member.id != *id && member.record.name == record.name);
         if is_taken && known.name != record.name {
@@ -100,6 +101,7 @@ impl Consensus {
     /// Why the announcing node must stop, if it lacks log entries or a vote that its id had confirmed (I11).
     fn why_outdated(&self, announcement: &Announcement, known: &NodeRecord) -> Option<String> {
         let Announcement { id, term, log_end, .. } = *announcement;
+        self.follow_replication();
         let confirmed = &self.inner.confirmed;
         let expected = confirmed.expected(id, self.status().term);
         // After a confirmation, the node gets entries already, so its announcement may be behind.

@@ -5,14 +5,18 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::member::NodeId;
+use crate::member::{Member, NodeId};
 
 /// What this node remembers about the logs of the other members. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Confirmed(Arc<Mutex<BTreeMap<NodeId, ConfirmedLog>>>);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct ConfirmedLog {
+    /// The node's address, once that is known.
+    address: Option<String>,
+    /// The revision at which that has last changed. Reports of less may come from the process at the old address.
+    moved_at: u64,
     /// The highest index that was committed and that the node had on its disk.
     index: u64,
     /// The last term in which this node was its leader, and how far their logs matched then, committed or not.
@@ -36,7 +40,22 @@ impl Confirmed {
     pub(crate) fn advance(&self, id: NodeId, index: u64) {
         let mut nodes = self.0.lock();
         let known = nodes.entry(id).or_default();
-        known.index = known.index.max(index);
+        if index >= known.moved_at {
+            known.index = known.index.max(index);
+        }
+    }
+
+    /// Follows the members as of a revision. It forgets nodes that are none, and what a node had confirmed before its move:
+    /// a majority has all of that (ADR 0019).
+    pub(crate) fn follow(&self, members: &[Member], revision: u64) {
+        let mut nodes = self.0.lock();
+        nodes.retain(|id, _| members.iter().any(|member| member.id == *id));
+        for Member { id, record, .. } in members {
+            let known = nodes.entry(*id).or_default();
+            if known.address.replace(record.peer_address.clone()).is_some_and(|former| former != record.peer_address) {
+                (known.index, known.moved_at, known.is_lost) = (0, revision, false);
+            }
+        }
     }
 
     /// Records that the follower's log matches up to `index`, while this node leads in `term`.
@@ -48,7 +67,7 @@ impl Confirmed {
 
     /// The index up to which the follower's log must match, while this node leads in `term`.
     pub(crate) fn expected(&self, id: NodeId, term: u64) -> u64 {
-        let Some(ConfirmedLog { index, matched, .. }) = self.0.lock().get(&id).copied() else { return 0 };
+        let Some(ConfirmedLog { index, matched, .. }) = self.0.lock().get(&id).cloned() else { return 0 };
         if matched.0 == term { index.max(matched.1) } else { index }
     }
 
@@ -71,16 +90,12 @@ impl Confirmed {
         }
         known.is_lost = is_lost;
     }
-
-    /// Forgets everything about nodes that are not members.
-    pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.0.lock().retain(|id, _| is_member(*id));
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::member::{NodeRecord, Seat};
 
     #[test]
     fn a_node_that_reports_less_after_a_restart_is_still_known_to_have_confirmed_more() {
@@ -94,7 +109,24 @@ mod tests {
         confirmed.set_lost(1, false);
         assert!(!confirmed.is_lost(1));
         // It was rebuilt, and has another id.
-        confirmed.retain(|id| id != 1);
+        confirmed.follow(&[], 80);
         assert_eq!(confirmed.index(1), 0);
+    }
+
+    #[test]
+    fn what_a_node_has_confirmed_at_its_old_address_no_longer_counts() {
+        let at = |address: &str| {
+            let record = NodeRecord { peer_address: address.into(), ..NodeRecord::default() };
+            [Member { id: 1, record, voter: true, seat: Seat::default() }]
+        };
+        let confirmed = Confirmed::default();
+        confirmed.advance(1, 70);
+        confirmed.follow(&at("old:7000"), 5);
+        assert_eq!(confirmed.index(1), 70);
+        confirmed.follow(&at("new:7000"), 80);
+        confirmed.advance(1, 79);
+        assert_eq!(confirmed.index(1), 0);
+        confirmed.advance(1, 80);
+        assert_eq!(confirmed.index(1), 80);
     }
 }

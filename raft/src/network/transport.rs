@@ -68,7 +68,13 @@ impl Connection {
         request: &Q,
         limit: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        self.client.call(&self.address(), Some(self.target), call, request, limit).await.map_err(rpc_error)
+        let address = self.address();
+        let answer = self.client.call(&address, Some(self.target), call, request, limit).await.map_err(rpc_error)?;
+        if self.address() != address {
+            // The process at the new address does not have what the one at the old address has confirmed.
+            return Err(RPCError::Unreachable(Unreachable::from_string("it has moved during the call")));
+        }
+        Ok(answer)
     }
 
     fn address(&self) -> String {

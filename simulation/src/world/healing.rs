@@ -29,7 +29,7 @@ impl World {
             (0..LOOK_EACH_MS).for_each(|_| self.tick());
             self.undrain();
             self.remove_orphan();
-            if (self.now_ms() - began_ms) % CONFIRM_EACH_MS == 0 {
+            if (self.now_ms() - began_ms).is_multiple_of(CONFIRM_EACH_MS) {
                 self.confirm_if_asked();
             }
             lacks = self.lacks(began_ms);

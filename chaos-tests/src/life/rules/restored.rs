@@ -38,9 +38,10 @@ async fn answers(held: &Inventory, registry: &Registry, name: Reference) -> Resu
     for architecture in Architecture::ALL {
         let pull = registry.pull(name, *architecture).await?;
         // The original may fall back to an earlier version of a cached tag, but a backup has no history.
+        let has_platform = pull.served.last().is_some_and(|last| !last.blobs().is_empty());
         answers.insert(
             architecture.to_string(),
-            pull.failure.is_none() && pull.served.first().copied() == held.resolve(name),
+            has_platform && pull.failure.is_none() && pull.served.first().copied() == held.resolve(name),
         );
     }
     Ok(answers)
