@@ -425,6 +425,7 @@ impl Loaded {
         let config = Config { flaws: given.flaws(), ..config }.with_both_families_in_a_pod();
         let mut loaded = Self { config, origins: given.origins() };
         loaded.config.flaws.extend(loaded.unused_certificate());
+        loaded.config.flaws.extend(loaded.wrong_addresses());
         match loaded.config.contradiction() {
             // Blame the setting that was given, not the default that it contradicts.
             Some((keys, reason)) => {
@@ -444,6 +445,32 @@ impl Loaded {
         };
         let tls = &self.config.tls;
         (tls.cert.is_some() && !tls.enabled).then(|| Refused::new("tls.cert", self.origin("tls.cert"), reason))
+    }
+
+    /// Advertised addresses that cannot lead others to this node.
+    fn wrong_addresses(&self) -> Vec<Refused> {
+        let config = &self.config;
+        let refused = |key, reason: &str| Refused::new(key, self.origin(key), reason);
+        let mut found = Vec::new();
+        if config.peer_advertise.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
+            found.push(refused(
+                "peer_advertise",
+                "other machines cannot connect to a wildcard address: use this machine's name or address",
+            ));
+        }
+        // Elsewhere, a proxy may speak another protocol than the node.
+        let is_direct = |url: &reqwest::Url| {
+            url.port_or_known_default() == Some(config.listen.port())
+                && url.host_str() == config.peer_advertise.rsplit_once(':').map(|(host, _)| host)
+                && config.trusted_proxies.is_empty()
+        };
+        let url = reqwest::Url::parse(&config.advertise_url).ok().filter(is_direct);
+        if url.is_some_and(|url| (url.scheme() == "https") != config.tls.enabled) {
+            let served = if config.tls.enabled { "HTTPS" } else { "plain HTTP" };
+            let reason = format!("the node serves {served} on this port: correct the URL, or `tls.enabled`");
+            found.push(refused("advertise_url", &reason));
+        }
+        found
     }
 
     /// The source of the value of `key`, such as `raft.heartbeat`.

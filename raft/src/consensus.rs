@@ -145,6 +145,8 @@ struct ConsensusInner {
     receiving: Mutex<Receiving>,
     /// Locked while a member is removed.
     removing: Mutex<()>,
+    /// Locked while a node is added.
+    adding: Mutex<()>,
     /// The members, as the answer to this node's request to join has listed them.
     introduced: parking_lot::Mutex<Vec<Member>>,
     /// When members last introduced themselves.
@@ -227,15 +229,18 @@ impl Consensus {
         })?;
         routes.follow(raft.server_metrics());
         let mut has_moved = false;
-        if last_index > 0 {
+        // After a copy of the state, the log may be empty.
+        if last_index > 0 || !watches.progress.borrow().members.is_empty() {
             let own_id = options.node_id;
             let known = raft.with_raft_state(move |state| {
                 let members = state.membership_state.effective();
                 let others = members.nodes().filter(|(id, _)| **id != own_id);
-                let others: Vec<_> = others.map(|(id, other)| (*id, other.peer_address.clone())).collect();
+                let others: Vec<_> = others.map(|(id, other)| (*id, other.clone())).collect();
                 (members.get_node(&own_id).cloned(), others, state.log_ids.last().map_or(0, |last| last.index))
             });
             let (own, others, last) = known.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
+            recognition::check_not_mixed_up(&options, own.as_ref(), &others).map_err(StartError::NotRecognised)?;
+            let others: Vec<_> = others.into_iter().map(|(id, other)| (id, other.peer_address)).collect();
             let recognised = recognition::check(&options, &client, cluster, own.as_ref(), &others);
             has_moved = own.as_ref().is_some_and(|own| own.peer_address != options.record.peer_address);
             // The report of a copy would discredit its original. The leader compares the log of a node that has moved.
@@ -262,6 +267,7 @@ impl Consensus {
             queues: RwLock::new(None),
             receiving: Mutex::default(),
             removing: Mutex::default(),
+            adding: Mutex::default(),
             introduced: parking_lot::Mutex::default(),
             introductions: parking_lot::Mutex::default(),
             routes,

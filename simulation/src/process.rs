@@ -23,6 +23,8 @@ const IDLE_MS: u64 = 20;
 pub(crate) struct Process {
     pub(crate) host: Arc<Host>,
     pub(crate) controls: Arc<Controls>,
+    /// The `peers` that it was started with.
+    pub(crate) peers: Vec<String>,
     /// It does not run before this time.
     pub(crate) frozen_until_ms: u64,
     runtime: Runtime,
@@ -47,9 +49,10 @@ impl Process {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without I/O needs nothing from the system");
         let (host, controls) = (Arc::new(host), Arc::<Controls>::default());
+        let peers = options.peers.clone();
         runtime.spawn(node::run(host.clone(), options, initial, controls.clone()));
         let (ran_until_ms, seen) = (host.history.now_ms(), Observed::default());
-        Self { host, controls, frozen_until_ms: 0, runtime, ran_until_ms, drifted: 0, has_work: true, seen }
+        Self { host, controls, peers, frozen_until_ms: 0, runtime, ran_until_ms, drifted: 0, has_work: true, seen }
     }
 
     /// Its Raft group, once it answers calls.

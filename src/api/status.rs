@@ -157,6 +157,9 @@ impl ClusterStatus {
         let causes = || self.problems.iter().filter(|problem| problem.degrades);
         let refusing: BTreeSet<_> = causes().flat_map(|problem| &problem.nodes).map(String::as_str).collect();
         let mut sentence = match (self.verdict, self.failures_tolerated) {
+            (Verdict::NoQuorum, _) if causes().any(|problem| problem.is(ProblemKind::MoveWaiting)) => {
+                "No quorum: nodes that have moved serve nothing until they are accepted.".to_owned()
+            }
             (Verdict::NoQuorum, _) => "No quorum: images can be pulled, but nothing can be written.".to_owned(),
             (Verdict::Degraded, _) if !refusing.is_empty() => {
                 format!("Degraded: pushes to {} are refused.", Vec::from_iter(refusing).join(", "))
@@ -234,7 +237,7 @@ mod tests {
             role,
             peer_address: String::new(),
             unreachable_because: None,
-            remedy: None,
+            absence: None,
             waits_for: None,
             reachable: true,
             outdated_disk: false,

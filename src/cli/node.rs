@@ -205,9 +205,9 @@ impl Decommission {
              `flotilla node remove {name}`, or `flotilla node replace {name}` if it came back with an empty disk"
         );
         self.node.send(Method::PUT, &path(name, "/drain"), |request| request).await?;
-        let (mut said, mut answered) = (None, Instant::now());
+        let (mut said, mut answered, mut awaited) = (None, Instant::now(), Vec::new());
         loop {
-            let member = self.look().await?;
+            let (member, away) = self.look_around().await?;
             ensure!(member.draining, "the draining of {name} was cancelled");
             let Some(blobs) = member.blobs else {
                 ensure!(
@@ -226,6 +226,14 @@ impl Decommission {
             if said.replace(left) != Some(left) && blobs.compared {
                 say(format_args!("blobs left on {}: {left}", self.member));
             }
+            if away != awaited && !away.is_empty() {
+                say(format_args!(
+                    "waiting for {}: unreachable nodes cannot confirm their copies. Start them, or cancel with `flotilla node \
+                     drain {name} --undo`",
+                    away.join(", ")
+                ));
+            }
+            awaited = away;
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
@@ -242,11 +250,18 @@ impl Decommission {
     }
 
     async fn look(&self) -> anyhow::Result<NodeStatus> {
+        Ok(self.look_around().await?.0)
+    }
+
+    /// The member, and the names of all that are unreachable.
+    async fn look_around(&self) -> anyhow::Result<(NodeStatus, Vec<String>)> {
         let (status, _) = self.node.get::<ClusterStatus>("/api/v1/cluster").await?;
         let named = |node: &NodeStatus| node.name == self.member || node.id == self.member;
-        status.nodes.into_iter().find(named).with_context(|| {
+        let away = status.nodes.iter().filter(|node| !node.reachable).map(|node| node.name.clone()).collect();
+        let member = status.nodes.into_iter().find(named).with_context(|| {
             format!("{} is not a member of this cluster: `flotilla cluster status` lists them", self.member)
-        })
+        })?;
+        Ok((member, away))
     }
 }
 

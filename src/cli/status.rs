@@ -30,6 +30,10 @@ pub(super) struct Status {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
 
+    /// Only succeed if at least this many nodes vote. Use it with --wait while nodes join: the cluster does not know of them yet
+    #[arg(long, value_name = "NODES")]
+    voters: Option<usize>,
+
     /// Also print the background tasks of all nodes, with their last success and last error
     #[arg(long)]
     tasks: bool,
@@ -55,7 +59,15 @@ impl Status {
             status.tasks.clear();
         }
         self.query.show(&status, render)?;
+        if !self.has_voters(&status) {
+            complain("fewer nodes vote than --voters asks for: run `flotilla status` with the URL of each missing one");
+            return Ok(ExitCode::FAILURE);
+        }
         Ok(if status.verdict == Verdict::Healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    fn has_voters(&self, status: &ClusterStatus) -> bool {
+        status.nodes.iter().filter(|node| node.role != Role::Learner).count() >= self.voters.unwrap_or(0)
     }
 
     /// The first healthy status, or the last answer when the time is up. Nodes may be restarting in the meantime.
@@ -70,7 +82,9 @@ impl Status {
                 distrust_recent_starts(status);
             }
             let is_final = match &status {
-                Ok(status) => status.verdict == Verdict::Healthy && !awaits_vote(&status.nodes),
+                Ok(status) => {
+                    status.verdict == Verdict::Healthy && !awaits_vote(&status.nodes) && self.has_voters(status)
+                }
                 Err(failure) => matches!(failure, Failure::Final(_)),
             };
             if is_final || began.elapsed() >= self.wait.unwrap_or_default() {

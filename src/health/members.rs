@@ -1,6 +1,6 @@
 //! The members of the cluster, as this node knows them from its pings.
 
-use flotilla_raft::{BlobCounts, Consensus, Member, NodeId};
+use flotilla_raft::{Absence, BlobCounts, Consensus, Member, NodeId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -28,9 +28,9 @@ pub(crate) struct NodeStatus {
     /// Why it cannot be reached, such as `connection refused`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unreachable_because: Option<String>,
-    /// What to do about that. Clients find it in the problem.
+    /// The same, with what to do. Clients find that in the problem.
     #[serde(skip)]
-    pub(crate) remedy: Option<String>,
+    pub(crate) absence: Option<Absence>,
     /// Whether its disk is an older copy that lacks changes which the node had confirmed. It does not count until it is
     /// rebuilt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -125,11 +125,18 @@ impl Blobs {
 pub(crate) fn members(consensus: &Consensus) -> Vec<NodeStatus> {
     let (raft, members) = (consensus.status(), consensus.members());
     // An unreachable leader remains known until the next election, but should not be reported.
-    let leader = raft.leader.filter(|leader| consensus.reachable(*leader) && consensus.quorum_reachable());
+    let leader = raft.leader.filter(|leader| consensus.reachable(*leader) && has_quorum(consensus, &members));
     let mut nodes: Vec<_> =
         members.iter().map(|member| node_status(consensus, member, leader, raft.commit_index)).collect();
     nodes.sort_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
     nodes
+}
+
+/// A node that has moved does not count until it is accepted.
+fn has_quorum(consensus: &Consensus, members: &[Member]) -> bool {
+    let voters = || members.iter().filter(|member| member.voter);
+    let others = voters().filter(|voter| voter.id != consensus.node_id() && consensus.reachable(voter.id));
+    consensus.quorum_reachable() && (!consensus.is_held() || 2 * others.count() > voters().count())
 }
 
 /// How many more voters may fail without losing the majority; `None` without a majority or a leader.
@@ -153,8 +160,8 @@ fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, c
         name: member.record.name.clone(),
         url: member.record.url.clone(),
         peer_address: member.record.peer_address.clone(),
-        remedy: absence.as_ref().map(|absence| absence.remedy.to_owned()),
-        unreachable_because: absence.map(|absence| absence.reason),
+        unreachable_because: absence.as_ref().map(|absence| absence.reason.clone()),
+        absence,
         role,
         waits_for: consensus.waits_for(member),
         reachable: pong.is_some(),

@@ -66,9 +66,9 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
         let remedy = "Run `flotilla node rebuild` on its machine, and restart it".to_owned();
         (ProblemKind::DiskLost, "lost data, because its disk is an older copy", remedy)
     } else if !node.reachable {
-        let first = node.remedy.as_deref().unwrap_or("Start it, or check the network");
+        let first = node.absence.as_ref().map_or("Start it, or check the network", |absence| absence.remedy);
         let mut remedy = format!("{first}. Keep its data: it may have the only copy of images");
-        if voters_to_spare(nodes).is_some() {
+        if voters_to_spare(nodes).is_some() && !node.absence.as_ref().is_some_and(|absence| absence.is_running) {
             remedy += &format!(
                 ". If its disk is lost, start a new node with its name and run `flotilla node replace {name}`, or shrink \
                  the cluster with `flotilla node remove {name}`"

@@ -22,6 +22,8 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
             .into_iter()
             .flatten()
             .collect();
+    found.extend(unreached(node));
+    found.extend(too_few_nodes(node));
     found.extend(of_storage(node));
     found.extend(of_speed(node));
     found
@@ -64,6 +66,35 @@ fn moved(node: &Node) -> Option<Problem> {
     let message =
         format!("the cluster keeps the former name and URL of this node: {}", consensus.why_record_is_refused()?);
     Some(Problem::new(ProblemKind::SettingIneffective, "name", message, "Correct that, and restart the node"))
+}
+
+fn unreached(node: &Node) -> Option<Problem> {
+    let (consensus, config) = (&node.consensus, &node.config);
+    (consensus.is_unreached() && !node.readiness.is_stopping()).then(|| {
+        let message =
+            format!("the node reaches the leader, but the leader does not reach it at {}", config.peer_advertise);
+        let remedy = format!(
+            "Unless it has just started, compare that address with its `peer_listen`, {}, and check the firewall",
+            config.peer_listen
+        );
+        let votes = consensus.members().iter().any(|member| member.id == consensus.node_id() && member.voter);
+        Problem { degrades: votes, ..Problem::new(ProblemKind::NodeAway, &config.name, message, remedy) }
+    })
+}
+
+fn too_few_nodes(node: &Node) -> Option<Problem> {
+    let (consensus, config) = (&node.consensus, &node.config);
+    let needed = consensus.copies_needed(config.replicas, config.min_copies);
+    let present =
+        consensus.members().iter().filter(|member| !member.seat.draining && consensus.reachable(member.id)).count();
+    (present < needed && consensus.quorum_reachable()).then(|| {
+        let message = format!(
+            "pushes are refused, because `min_copies` asks for {needed} nodes, and only {present} can store blobs"
+        );
+        let remedy =
+            "Bring back the other nodes, cancel a drain with `flotilla node drain NODE --undo`, or lower `min_copies`";
+        Problem::new(ProblemKind::TooFewNodes, &config.name, message, remedy).degrading()
+    })
 }
 
 fn vanished(node: &Node) -> Option<Problem> {

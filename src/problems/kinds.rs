@@ -40,6 +40,8 @@ kinds! {
     DiskFull = "disk_full",
     /// The blobs of a node have reached `storage_limit` or the size of its volume, so it refuses pushes.
     StorageFull = "storage_full",
+    /// There is a quorum, but fewer nodes than `min_copies` can store blobs, so pushes are refused.
+    TooFewNodes = "too_few_nodes",
     /// A node cannot write its audit log, and refuses pushes.
     AuditFailing = "audit_failing",
     /// A node has less than four times `min_free` left.

@@ -103,7 +103,7 @@ impl Problems {
     pub(crate) fn update(&self, found: Vec<Problem>, now: Instant) {
         use ProblemKind::{ClockDiffers, FailoverSlow, PodCutOff, PodsUnchecked, SecretsDiffer, UpgradeWaiting};
         use ProblemKind::{CopiesMissing, CopiesUnchecked, LoginsRefused, NoQuorum, NodeAway, NodeBehind};
-        use ProblemKind::{DiskSlow, LinkSlow, MoveWaiting, SettingsDiffer};
+        use ProblemKind::{DiskSlow, LinkSlow, MoveWaiting, SettingsDiffer, TooFewNodes};
         let passing = [
             NoQuorum,
             NodeAway,
@@ -117,6 +117,7 @@ impl Problems {
             SecretsDiffer,
             SettingsDiffer,
             MoveWaiting,
+            TooFewNodes,
             DiskSlow,
             LinkSlow,
             UpgradeWaiting,

@@ -126,6 +126,8 @@ fn one_node_grows_to_three_with_one_restart_and_then_all_move_at_once() -> Resul
         (0..3).for_each(|number| cluster.node_mut(number).set_argument("--initial-cluster-size", "3"));
         cluster.nodes().iter().try_for_each(Node::restart)?;
         user.pushes(cluster, 1).await?;
+        let (is_done, said) = run(cluster, 0, &["status", "--wait", "2m", "--voters", "3"]).await?;
+        ensure!(is_done && said.contains("survives the loss of 1 node"), "{said}");
         let cluster_id = user.finds_all(cluster).await?;
 
         user.pushes(cluster, 2).await?;
@@ -179,9 +181,23 @@ fn the_leader_follows_a_node_that_moves_but_not_a_copy() -> Result<()> {
         user.finds_all(cluster).await?;
         status_says(cluster, 0, "third").await?;
 
-        // It counts: the cluster now does without another node.
-        cluster.node(0).kill();
-        user.pushes(cluster, 2).await
+        // The node that stays can confirm the move of the others, although its `peers` are out of date.
+        cluster.nodes()[..2].iter().for_each(Node::kill);
+        readdress(cluster, &[0, 1])?;
+        cluster.nodes()[..2].iter().try_for_each(Node::restart)?;
+        for number in [0, 1] {
+            status_says(cluster, 2, &format!("it has moved to {}", cluster.node(number).peer_address)).await?;
+        }
+        let (is_done, said) = run(cluster, 2, &["cluster", "confirm-move"]).await?;
+        ensure!(is_done && said.matches("has moved to").count() == 2, "{said}");
+        user.pushes(cluster, 2).await?;
+        user.finds_all(cluster).await?;
+
+        cluster.nodes()[..2].iter().for_each(Node::kill);
+        let of_another = cluster.node(0).data_dir.display().to_string();
+        cluster.node_mut(1).set_argument("--data-dir", &of_another);
+        cluster.node(1).restart()?;
+        stops_with(cluster.node(1), "configured as n2, but its data directory is that of n1").await
     })
 }
 

@@ -184,6 +184,24 @@ fn settings_that_differ_are_warnings_and_a_node_with_another_secret_is_named() -
 }
 
 #[test]
+fn a_node_that_nobody_reaches_knows_it_and_too_few_nodes_are_named() -> Result<()> {
+    on(Options::with_args(["--min-copies", "3"]), async |cluster, views| {
+        cluster.node(2).kill();
+        let (advertised, port) = (cluster.node(2).peer_address.clone(), chaos_tests::ports::free(1)?[0]);
+        cluster.node_mut(2).set_argument("--peer-advertise", &advertised);
+        cluster.node_mut(2).set_argument("--peer-listen", &format!("127.0.0.1:{port}"));
+        cluster.node(2).restart()?;
+        views.show(cluster, "too_few_nodes", "`min_copies` asks for 3 nodes, and only 2").await?;
+        until_ok(SOON, "the node itself reports it", async || {
+            let (is_healthy, said) = flotilla(&["status", "--url", &cluster.node(2).url]).await?;
+            ensure!(!is_healthy && said.contains("the leader does not reach it at"), "{said}");
+            Ok(())
+        })
+        .await
+    })
+}
+
+#[test]
 fn files_that_vanish_and_cannot_be_replaced() -> Result<()> {
     on(Options::default(), async |cluster, views| {
         let layer = random_bytes(&mut rand::rng(), 100_000);

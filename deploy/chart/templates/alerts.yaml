@@ -86,7 +86,7 @@ spec:
               than there should be. `{{ $run }} cluster status` shows nodes that are unreachable: bring them back. If
               `flotilla_blobs_nowhere` is above 0, no running node has a copy: push these images again.
         - alert: FlotillaPushesRefused
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"disk_full|storage_full|audit_failing"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"disk_full|storage_full|too_few_nodes|audit_failing"}) > 0
           for: 2m
           labels: {severity: critical, namespace: {{ .Release.Namespace }}}
           annotations:

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::Consensus;
 use crate::member::Member;
-use crate::network::{CallError, Identity};
+use crate::network::{CallError, ConnectionFailure, Identity};
 
 /// Why a member does not take part.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub struct Absence {
     pub reason: String,
     /// What to do, without a full stop.
     pub remedy: &'static str,
+    /// Whether a node is known to run there or elsewhere, so that nothing suggests a lost disk.
+    pub is_running: bool,
 }
 
 impl fmt::Display for Absence {
@@ -37,20 +39,34 @@ impl Consensus {
         }
         if let Some(address) = self.waits_at(member.id) {
             let remedy = "Its log says what it waits for. If half of the nodes or more have moved, run `flotilla cluster confirm-move`";
-            return Some(Absence { reason: format!("it has moved to {address}, and is not accepted yet"), remedy });
+            return Some(Absence {
+                reason: format!("it has moved to {address}, and is not accepted yet"),
+                remedy,
+                is_running: true,
+            });
         }
         let own_cluster = self.identity().cluster_id;
         Some(match self.inner.liveness.failed_ping(member.id)? {
-            FailedPing::Error(error) => Absence { reason: error.to_string(), remedy: error.remedy() },
+            FailedPing::Error(error) => Absence {
+                reason: error.to_string(),
+                remedy: error.remedy(),
+                is_running: matches!(
+                    error,
+                    CallError::Refused { .. } | CallError::Unreachable(ConnectionFailure::OtherSecret)
+                ),
+            },
             FailedPing::Stranger(other) if other.cluster_id.is_some_and(|id| Some(id) != own_cluster) => Absence {
+                is_running: true,
                 reason: format!("{} of another cluster answers there", other.record.name),
                 remedy: "Check `data_dir` and `peers` of that node",
             },
             FailedPing::Stranger(other) if other.record.name == member.record.name => Absence {
+                is_running: true,
                 reason: "a node with its name, but without its data, answers there".into(),
                 remedy: "Check its `data_dir`, and that its disk is mounted",
             },
             FailedPing::Stranger(other) => Absence {
+                is_running: true,
                 reason: format!("{} answers there", other.record.name),
                 remedy: "Start it with its own address in `peer_advertise`",
             },

@@ -56,12 +56,12 @@ impl Consensus {
         let others = self.options().peers.iter().filter(|peer| **peer != own.record.peer_address);
         let asked = others.map(|peer| async move { (peer, self.identity_of(peer, ASK_LIMIT).await) });
         let mut known = BTreeMap::from([(own.id, own.clone())]);
-        let (mut silent, mut clusters) = (Vec::new(), BTreeMap::new());
+        let (mut silent, mut clusters) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for (peer, answer) in join_all(asked).await {
             match answer {
                 Ok(identity) => {
                     if let Some(cluster_id) = identity.cluster_id.filter(|_| identity.id != own.id) {
-                        clusters.entry(cluster_id).or_insert(peer);
+                        clusters.entry(cluster_id).or_default().push(peer);
                     }
                     known.insert(identity.id, identity);
                 }
@@ -70,13 +70,22 @@ impl Consensus {
         }
         // The address of a node that no longer exists may belong to another cluster by now.
         if let Some(((one, at), (other, there))) = clusters.iter().zip(clusters.iter().skip(1)).next() {
+            let (at, there) = (at[0], there[0]);
             return Err(format!(
                 "the peers belong to different clusters ({at} to {one}, {there} to {other}): remove those from \
                  `peers` that are not in this node's cluster"
             ));
         }
-        if let Some((cluster_id, peer)) = clusters.pop_first() {
-            return self.join(peer, cluster_id).await.map(|()| Search::Joined);
+        if let Some((cluster_id, peers)) = clusters.pop_first() {
+            let mut waiting = String::new();
+            // The first one may be out of touch with the leader.
+            for peer in peers {
+                match self.join(peer, cluster_id).await {
+                    Ok(()) => return Ok(Search::Joined),
+                    Err(reason) => waiting = reason,
+                }
+            }
+            return Err(waiting);
         }
         let known: Vec<Identity> = known.into_values().collect();
         self.check_own_address(&known).await?;
@@ -243,8 +252,13 @@ fn all_answer(
 ) -> Result<(), String> {
     if let Some((_, first)) = silent.first() {
         let all: Vec<_> = silent.iter().map(|(address, error)| format!("{address} ({error})")).collect();
-        let waiting =
-            format!("waiting for {} of the {initial} initial nodes: {}. {}", all.len(), all.join(", "), first.remedy());
+        let waiting = format!(
+            "waiting for {} of the {} initial nodes: {}. {}",
+            all.len(),
+            initial.max(known + all.len()),
+            all.join(", "),
+            first.remedy()
+        );
         return Err(left_out.map_or(waiting.clone(), |advice| format!("{waiting}. {advice}")));
     }
     if known < initial {
@@ -257,7 +271,8 @@ fn all_answer(
         _ if known == initial => Ok(()),
         Some(advice) => Err(format!("No cluster yet: {advice}")),
         None => Err(format!(
-            "{known} nodes respond, but `initial_cluster_size` is {initial}: waiting for a cluster to join"
+            "{known} nodes respond, but `initial_cluster_size` is {initial}: waiting for a cluster to join. To create \
+             one, set it to {known} on all nodes"
         )),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_storage::format::RELEASE;
 use flotilla_storage::planted::Bug;
 use openraft::ChangeMembers;
-use openraft::errors::{ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 
 use super::liveness::CLOCK_MAX_MS;
 use crate::consensus::Consensus;
@@ -66,6 +66,11 @@ impl Consensus {
         }
         // The node is added without a vote: if it never appears, it must not raise the quorum (case C43).
         let add = if Bug::VoteAtOnce.is_planted() { ChangeMembers::AddVoters } else { ChangeMembers::AddNodes };
+        // openraft refuses a second change at the same time, and logs that as an error.
+        let _adding = tokio::time::timeout(DIAL_LIMIT / 2, self.inner.adding.lock()).await;
+        if self.members().iter().any(|member| member.id == id) {
+            return JoinReply::Member(self.members().to_vec());
+        }
         match self.change(add(BTreeMap::from([(id, record)]))).await {
             Ok(()) => JoinReply::Member(self.members().to_vec()),
             // Without a majority, the node may still be the leader in its own eyes.
@@ -115,6 +120,11 @@ impl Consensus {
                 Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) if attempt < CHANGE_ATTEMPTS => {
                     attempt += 1;
                     tokio::time::sleep(CHANGE_PAUSE).await;
+                }
+                Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::InProgress(_),
+                ))) => {
+                    return Err("another change of the members is under way".into());
                 }
                 changed => return changed.map(drop).map_err(|problem| problem.to_string()),
             }

@@ -35,7 +35,7 @@ pub(super) struct OwnMove {
     /// When the state last changed.
     since: Instant,
     /// When a leader last called.
-    called: Instant,
+    called: Option<Instant>,
     /// Why the leader has not taken the record; `None` if no leader has answered.
     obstacle: Option<String>,
 }
@@ -43,7 +43,7 @@ pub(super) struct OwnMove {
 impl OwnMove {
     pub(super) fn new(has_moved: bool) -> Self {
         let state = if has_moved { MoveState::Held } else { MoveState::Settled };
-        Self { state, since: Instant::now(), called: Instant::now(), obstacle: None }
+        Self { state, since: Instant::now(), called: None, obstacle: None }
     }
 }
 
@@ -57,6 +57,10 @@ pub(super) async fn members_with(
     // Releases before 0.14 refuse this call.
     let answers = join_all(asked).await.into_iter().filter_map(Result::<(u64, Vec<Member>), _>::ok);
     answers.filter(|(_, members)| members.iter().any(|member| member.id == id)).max_by_key(|(revision, _)| *revision)
+}
+
+fn too_old(node: &str) -> String {
+    format!("{node} runs a release before 0.14, which cannot follow a move. Upgrade it, or go back to the old address")
 }
 
 impl Consensus {
@@ -75,15 +79,26 @@ impl Consensus {
         let moved = format!("this node has moved{} to {own}", former.map_or(String::new(), |at| format!(" from {at}")));
         Some(match &self.inner.own_move.lock().obstacle {
             Some(obstacle) => Absence {
-                reason: format!("{moved}, but the leader does not accept that yet: {obstacle}"),
+                is_running: true,
+                reason: format!("{moved}, but is not accepted yet: {obstacle}"),
                 remedy: "The node keeps asking. Keep its data directory",
             },
             None => Absence {
+                is_running: true,
                 reason: format!("{moved}, and finds no leader that can vouch for it"),
                 remedy: "Start the other nodes, with all new addresses in `peers`. If half of the nodes or more have moved, and \
                          nothing runs at their old addresses, run `flotilla cluster confirm-move` once",
             },
         })
+    }
+
+    /// Whether this node reaches the leader, but gets no calls from it. Its own pings do not show that nobody reaches it.
+    pub fn is_unreached(&self) -> bool {
+        let has_leader = self.leader().is_some_and(|leader| leader != self.node_id() && self.reachable(leader));
+        let own_move = self.inner.own_move.lock();
+        has_leader
+            && own_move.state == MoveState::Settled
+            && own_move.called.is_none_or(|at| at.elapsed() > FORGOTTEN_AFTER)
     }
 
     /// Why the cluster does not take this node's changed name or URL.
@@ -117,6 +132,18 @@ impl Consensus {
                 names.join(", ")
             ));
         }
+        for record in running.values().filter(|record| *record != self.record()) {
+            let members = self.client().call::<_, (u64, Vec<Member>)>(
+                &record.peer_address,
+                None,
+                Call::Members,
+                &(),
+                ANSWER_LIMIT,
+            );
+            if members.await.is_err_and(|error| error.is_unknown_call()) {
+                return Err(too_old(&record.name));
+            }
+        }
         let confirmed = running.into_iter().map(async |(id, record)| {
             let was_held = if id == self.node_id() {
                 Ok(self.move_confirmed())
@@ -130,7 +157,9 @@ impl Consensus {
 
     /// This node, and the members that answer at the addresses that they advertise.
     async fn running_members(&self) -> BTreeMap<NodeId, NodeRecord> {
-        let asked = self.known_addresses().into_iter().map(async |address| {
+        let mut addresses = self.known_addresses();
+        addresses.extend(self.members().iter().filter_map(|member| self.waits_at(member.id)));
+        let asked = addresses.into_iter().map(async |address| {
             let Identity { id, record, .. } = self.identity_of(&address, ANSWER_LIMIT).await.ok()?;
             self.inner.routes.logged(id)?;
             let there = self.identity_of(&record.peer_address, ANSWER_LIMIT).await.ok()?;
@@ -160,7 +189,7 @@ impl Consensus {
 
     /// Records that a leader has called this node.
     pub(super) fn called_by_leader(&self) {
-        self.inner.own_move.lock().called = Instant::now();
+        self.inner.own_move.lock().called = Some(Instant::now());
     }
 
     fn set_move_state(&self, state: MoveState) {
@@ -217,7 +246,7 @@ impl Consensus {
             return Some(MoveState::Held);
         }
         let differs = self.inner.routes.logged(self.node_id()).is_some_and(|record| record != *self.record());
-        let is_forgotten = called.elapsed() > FORGOTTEN_AFTER
+        let is_forgotten = called.unwrap_or(since).elapsed() > FORGOTTEN_AFTER
             && self.leader() != Some(self.node_id())
             && !self.other_members().is_empty();
         if state != MoveState::Settled || differs || is_forgotten {
@@ -261,9 +290,17 @@ impl Consensus {
     }
 
     async fn announce(&self, announcement: &Announcement, addresses: &BTreeSet<String>) -> Vec<AnnounceReply> {
-        let call = |address| self.client().call(address, None, Call::Announce, announcement, DECISION_LIMIT);
-        // Releases before 0.14 refuse this call.
-        join_all(addresses.iter().map(|address| call(address))).await.into_iter().flatten().collect()
+        let call = async |address: &String| {
+            self.client().call(address, None, Call::Announce, announcement, DECISION_LIMIT).await
+        };
+        let replies = join_all(addresses.iter().map(call)).await.into_iter().zip(addresses);
+        let replies = replies.filter_map(|(reply, address)| match reply {
+            Err(error) if error.is_unknown_call() && announcement.state == MoveState::Held => {
+                Some(AnnounceReply::NotYet(too_old(address)))
+            }
+            reply => reply.ok(),
+        });
+        replies.collect()
     }
 
     /// Where other members may be, or the original of this node: by the membership, and by the configuration.

@@ -87,6 +87,26 @@ pub(super) async fn introduce(
     answers.find_map(|pong| twin(id, address, &pong)).map_or(Ok(()), Err)
 }
 
+/// Checks that a node does not have the data of one member, and the name and the address of another one.
+///
+/// # Errors
+/// What the operator can do.
+pub(super) fn check_not_mixed_up(
+    options: &Options,
+    own: Option<&NodeRecord>,
+    others: &[(NodeId, NodeRecord)],
+) -> Result<(), String> {
+    let NodeRecord { name, peer_address, .. } = &options.record;
+    let is_other = others.iter().any(|(_, other)| other.name == *name && other.peer_address == *peer_address);
+    match own.filter(|own| is_other && own.name != *name) {
+        Some(NodeRecord { name: owner, .. }) => Err(format!(
+            "this node is configured as {name}, but its data directory is that of {owner}, or a copy of it. Give each node its own \
+             `data_dir`, and keep this one. If the data of {name} is lost, start it with a new directory"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Checks whether a node with data may take part. `own` is its record in the cluster's membership. `cluster` is `None`
 /// if no disk has the cluster's id yet.
 ///
@@ -120,7 +140,8 @@ async fn check_peers(options: &Options, client: &RaftClient, cluster: Option<Uui
     {
         return Err(format!(
             "this data directory belongs to cluster {cluster}, but all peers belong to other clusters, such as \
-             {other}: correct `peers` or `data_dir`. Keep this directory: the peers may not have its images"
+             {other}: correct `peers` or `data_dir`. Keep this directory: the peers may not have its images. If they have \
+             formed a new, empty cluster by mistake, restart them with new directories"
         ));
     }
     Ok(())

@@ -111,6 +111,7 @@ impl Consensus {
                 written(&self.copy_begins(copy, head).await?)
             }
             Call::CopyRows => {
+                self.called_by_leader();
                 let (copy, number, rows) = read(body)?;
                 written(&self.copy_goes_on(copy, number, rows).await?)
             }

@@ -31,6 +31,7 @@ impl World {
             self.remove_orphan();
             if (self.now_ms() - began_ms).is_multiple_of(CONFIRM_EACH_MS) {
                 self.confirm_if_asked();
+                self.update_peers();
             }
             lacks = self.lacks(began_ms);
         }

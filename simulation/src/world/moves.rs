@@ -6,6 +6,7 @@ use flotilla_raft::Member;
 
 use super::{TWIN, World};
 use crate::history::{Event, Id};
+use crate::process::Process;
 
 impl World {
     /// Records the addresses of the newest members.
@@ -52,6 +53,18 @@ impl World {
         self.machines.remove(&TWIN);
         self.clone_deaf_until_ms = None;
         self.confirm();
+    }
+
+    /// Restarts the nodes that the cluster does not call with new `peers`, if none of theirs leads to a member any more.
+    pub(super) fn update_peers(&mut self) {
+        let is_lost = |process: &Process| {
+            let mut addresses = self.addresses.values().filter(|address| **address != process.host.address);
+            self.addresses.get(&process.host.id) != Some(&process.host.address)
+                && !addresses.any(|address| process.peers.contains(address))
+        };
+        let lost = self.machines.iter().filter(|(_, machine)| machine.process.as_ref().is_some_and(is_lost));
+        let lost: Vec<usize> = lost.map(|(number, _)| *number).filter(|_| self.moved_ms > 0).collect();
+        lost.into_iter().for_each(|number| self.kill(number));
     }
 
     /// Runs `flotilla cluster confirm-move` at every node, because the `peers` of some may be out of date.
