@@ -90,7 +90,8 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
         let config = config.clone();
         tokio::task::spawn_blocking(move || open(&config).map_err(|problem| with_remedy(problem, &config))).await??
     };
-    tracing::info!(node_id = node_id_text(node_id), name = config.name, version = env!("CARGO_PKG_VERSION"), data_dir = %config.data_dir.display(), "starting");
+    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    tracing::info!(node_id = node_id_text(node_id), name = config.name, version = env!("CARGO_PKG_VERSION"), data_dir = %data_dir.display(), "starting");
     if config.listen.ip().is_loopback() {
         tracing::info!("listening on a loopback address: clients on other machines cannot connect");
     } else if config.auth == Auth::Off {

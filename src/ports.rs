@@ -12,7 +12,6 @@ use actix_web::middleware::{Next, from_fn};
 use actix_web::rt::net::TcpStream;
 use actix_web::web::Data;
 use actix_web::{App, HttpMessage as _, HttpRequest, HttpResponse, HttpServer, web};
-use anyhow::Context as _;
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
@@ -78,7 +77,18 @@ pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<Tc
                 }
                 tokio::time::sleep(IN_USE_TRIED_EACH).await;
             }
-            bound => return bound.with_context(|| format!("cannot listen on {address} (option `{option}`)")),
+            Err(error) => {
+                let advice = match error.kind() {
+                    ErrorKind::AddrNotAvailable => {
+                        ". This machine does not have that address: use one of its own, or 0.0.0.0"
+                    }
+                    ErrorKind::PermissionDenied => ". Ports below 1024 need the capability CAP_NET_BIND_SERVICE",
+                    ErrorKind::AddrInUse => ". Stop the program that has it, or use another port",
+                    _ => "",
+                };
+                anyhow::bail!("cannot listen on {address} (option `{option}`): {error}{advice}");
+            }
+            Ok(listener) => return Ok(listener),
         }
     }
 }

@@ -54,6 +54,8 @@ pub(crate) struct Replication {
     /// The nodes that were asked since the last pause.
     asked: Vec<NodeId>,
     running: JoinSet<(NodeId, Option<u64>)>,
+    /// Whether all nodes have failed once. Further failures are not worth a warning each.
+    is_retrying: bool,
 }
 
 /// How many copies the blobs of a repository have.
@@ -160,6 +162,7 @@ impl Replication {
             done: Vec::new(),
             asked: Vec::new(),
             running: JoinSet::new(),
+            is_retrying: false,
         }
     }
 
@@ -230,11 +233,11 @@ impl Replication {
         for peer in self.candidates().into_iter().take(missing) {
             self.asked.push(peer.id);
             let (blobs, source) = (self.blobs.clone(), self.source.clone());
-            let (digest, size) = (self.digest, self.size);
+            let (digest, size, is_retrying) = (self.digest, self.size, self.is_retrying);
             self.running.spawn(request_id::keep(async move {
                 let sent = blobs.send(&peer, &digest, size, source).await;
-                if let Err(error) = &sent {
-                    tracing::warn!(%digest, %error, "cannot copy a blob to another node");
+                if let Some(error) = sent.as_ref().err().filter(|_| !is_retrying) {
+                    tracing::warn!(%digest, %error, name = peer.record.name, "cannot copy a blob to another node");
                 }
                 (peer.id, sent.ok())
             }));
@@ -272,6 +275,7 @@ impl Replication {
                     // All peers failed or cannot be reached: pause, then ask all of them again.
                     tokio::time::sleep_until(tick).await;
                     self.asked.clear();
+                    self.is_retrying = true;
                 }
                 Err(_) => {}
             }

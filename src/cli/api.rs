@@ -317,7 +317,7 @@ impl Node {
         let first = self.urls().first().context("--url is empty")?;
         let path = request.url().path().trim_start_matches(first.path().trim_end_matches('/'));
         let path = request.url().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let (mut silent, mut unready) = (Vec::new(), None);
+        let (mut silent, mut unready, mut is_listening) = (Vec::new(), None, false);
         let is_proof =
             request.headers().get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer"));
         let mut request = Some(request);
@@ -342,7 +342,8 @@ impl Node {
                     return Ok(answer);
                 }
                 Err(error) => {
-                    silent.push(format!("{} ({})", url.as_str().trim_end_matches('/'), cause(&error)));
+                    silent.push(format!("{} ({})", url.as_str().trim_end_matches('/'), self.cause(&error)));
+                    is_listening |= ConnectionFailure::of(&error).is_from_a_server();
                     // Changes are only sent again if they did not reach a node.
                     if !is_read && !error.is_connect() && ConnectionFailure::of(&error) != ConnectionFailure::NotHttp {
                         unready = None;
@@ -354,7 +355,19 @@ impl Node {
         if let Some(answer) = unready {
             return Ok(answer);
         }
+        ensure!(!is_listening, "No answer from {}", silent.join(" or "));
         bail!("No answer from {}. Use --url or FLOTILLA_URL to specify a running node", silent.join(" or "))
+    }
+
+    fn cause(&self, error: &reqwest::Error) -> String {
+        match self.secret_file().filter(|_| self.node_ca.is_none()) {
+            Some(file) if ConnectionFailure::of(error) == ConnectionFailure::UnknownAuthority => format!(
+                "its certificate is not from the authority in {}: use the secret of this cluster, or name the authority with \
+                 --node-ca or FLOTILLA_CA",
+                file.display()
+            ),
+            _ => cause(error),
+        }
     }
 
     /// Prints the warning of a node without a quorum, once.
@@ -424,8 +437,8 @@ fn cause(error: &reqwest::Error) -> String {
         ConnectionFailure::Expired(_) => ": check the clock, or replace the files in `tls.cert` and `tls.key`",
         ConnectionFailure::WrongName(_) => ": use one of its names, or add this one to `tls.names`",
         ConnectionFailure::NotHttps => ": try http://",
-        ConnectionFailure::NotHttp => ": it uses HTTPS, or is the peer port",
-        ConnectionFailure::Handshake(_) => ": is this the peer port?",
+        ConnectionFailure::NotHttp => ": try https://, with the port of `listen`",
+        ConnectionFailure::Handshake(_) => ": if this is the peer port, use the port of `listen`",
         _ => "",
     };
     format!("{failure}{advice}")

@@ -61,7 +61,24 @@ fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {
     let name = &node.name;
     let is_successor = |other: &NodeStatus| other.reachable && other.role == Role::Learner && other.name == *name;
     let (kind, what, remedy) = if !node.reachable && nodes.iter().any(is_successor) {
-        (ProblemKind::DiskLost, "came back without its data", format!("Run `flotilla node replace {name}`"))
+        (
+            ProblemKind::DiskLost,
+            "came back without its data",
+            format!(
+                "If its `data_dir` is wrong or its disk is not mounted, correct that and restart it. If the data is lost, run `flotilla node replace {name}`"
+            ),
+        )
+    } else if !node.reachable
+        && node.role == Role::Learner
+        && nodes.iter().any(|other| other.reachable && other.name == *name)
+    {
+        let remedy = format!("Remove it with `flotilla node remove {}`", node.id);
+        return Some(Problem::new(
+            ProblemKind::NodeAway,
+            name,
+            format!("{name} is listed twice, because it once started without its data"),
+            remedy,
+        ));
     } else if node.outdated_disk {
         let remedy = "Run `flotilla node rebuild` on its machine, and restart it".to_owned();
         (ProblemKind::DiskLost, "lost data, because its disk is an older copy", remedy)

@@ -6,7 +6,7 @@ use std::path::Path;
 use bytesize::ByteSize;
 
 use crate::node::Node;
-use crate::problems::{Problem, ProblemKind};
+use crate::problems::{Problem, ProblemKind, disk_errors};
 use crate::upkeep::StorageSize;
 
 /// A disk is nearly full below this multiple of `min_free`. The alert uses the same number.
@@ -29,17 +29,26 @@ pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
         "Enlarge the volumes (docs/install/operate.md)"
     };
     let mut found = Vec::from_iter(storage(name, size, store.used_bytes(), store.is_at_limit(), enlarge));
+    found.extend(disk_errors::recent().map(|error| {
+        let remedy = "Check the disk, and that the node's user owns everything in `data_dir`";
+        Problem::new(ProblemKind::DiskFailing, name, format!("a request has failed on the disk: {error}"), remedy)
+    }));
     // If the disk does not say, the task that holds its reserve fails.
     let Ok(free) = store.free_bytes() else { return found };
-    found.extend(disk(name, ByteSize(free), node.config.min_free));
+    found.extend(disk(name, ByteSize(free), ByteSize(store.used_bytes()), node.config.min_free));
     if let (Some(volume), Ok(capacity)) = (size.volume, store.capacity_bytes()) {
         found.extend(shared_disk(name, volume, capacity, free, is_on_disk_of_kubelet(&node.config.data_dir)));
     }
     found
 }
 
-fn disk(name: &str, free: ByteSize, min_free: ByteSize) -> Option<Problem> {
-    let remedy = format!("Enlarge the disk, or {DELETE}");
+/// `used` is the size of the blobs.
+fn disk(name: &str, free: ByteSize, used: ByteSize, min_free: ByteSize) -> Option<Problem> {
+    let remedy = if free + used < min_free {
+        "Lower `min_free`, or enlarge the disk. Deleting images would not free enough".to_owned()
+    } else {
+        format!("Enlarge the disk, or {DELETE}")
+    };
     if free < min_free {
         let message =
             format!("pushes are refused, because the disk is too full: {free} are free, and `min_free` is {min_free}");
@@ -87,6 +96,12 @@ fn is_on_disk_of_kubelet(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deleting_images_is_only_advised_if_it_can_help() {
+        let remedy = |used| disk("n1", ByteSize::gib(1), ByteSize::gib(used), ByteSize::gib(5)).unwrap().remedy;
+        assert!(remedy(10).contains("delete images") && remedy(3).starts_with("Lower `min_free`"));
+    }
 
     #[test]
     fn a_shared_disk_is_reported_before_the_kubelet_evicts_pods() {

@@ -17,6 +17,7 @@ use super::{checked, decimal};
 use crate::access::LoginError;
 use crate::blobs::BlobError;
 use crate::blocking::blocking;
+use crate::problems::disk_errors;
 use crate::request_id;
 
 /// The specification's error codes that this registry uses, and two of its own: `UNAVAILABLE` and `UNKNOWN`.
@@ -345,6 +346,7 @@ impl From<StorageError> for HttpError {
             tracing::warn!(%error, "refused a request because too many files are open");
             return Self::unavailable("this node has too many open files and connections");
         }
+        disk_errors::note(&error);
         // Paths and the state of the disk concern the operator, not clients.
         tracing::error!(error = &error as &dyn std::error::Error, "storage failed during a request");
         Self::internal()

@@ -14,6 +14,7 @@ use crate::blobs::{BodyError, CopyError};
 use crate::blocking::blocking;
 use crate::node::Node;
 use crate::peer_client::{OFFSET_HEADER, PROMISED_HEADER, Seal};
+use crate::problems::disk_errors;
 
 #[derive(Deserialize)]
 pub(super) struct GetQuery {
@@ -32,7 +33,7 @@ pub(super) async fn get_blob(
     let size = match size(&node, digest).await {
         Ok(Some(size)) => size,
         Ok(None) => return HttpResponse::NotFound().finish(),
-        Err(error) => return failed(&error),
+        Err(error) => return disk_failed(&error),
     };
     let asked = request.headers().get(RANGE).and_then(|range| range.to_str().ok());
     let Some(range) = asked.map_or(Some(0..size), |asked| parse_range(asked, size)) else {
@@ -44,7 +45,7 @@ pub(super) async fn get_blob(
             .insert_header((CONTENT_RANGE, format!("bytes {}-{}/{size}", range.start, range.end.saturating_sub(1))))
             .body(body::SizedStream::new(length, stream)),
         Ok(None) => HttpResponse::NotFound().finish(),
-        Err(error) => failed(&error),
+        Err(error) => disk_failed(&error),
     }
 }
 
@@ -73,7 +74,7 @@ pub(super) async fn head_blob(
             .no_chunking(size)
             .body(body::SizedStream::new(size, futures::stream::empty::<std::io::Result<_>>())),
         Ok(None) => HttpResponse::NotFound().finish(),
-        Err(error) => failed(&error),
+        Err(error) => disk_failed(&error),
     }
 }
 
@@ -155,10 +156,15 @@ fn refused(error: &CopyError) -> HttpResponse {
         CopyError::Body(BodyError::Broken) => StatusCode::BAD_REQUEST,
         CopyError::Seal(SealError::DigestMismatch { .. }) => StatusCode::UNPROCESSABLE_ENTITY,
         CopyError::Storage(StorageError::Full { .. }) => StatusCode::INSUFFICIENT_STORAGE,
-        CopyError::Seal(SealError::Storage(_)) | CopyError::Storage(_) => return failed(error),
+        CopyError::Seal(SealError::Storage(_)) | CopyError::Storage(_) => return disk_failed(error),
     };
     tracing::debug!(%error, %status, "refused a copy");
     HttpResponse::new(status)
+}
+
+fn disk_failed(error: &dyn std::error::Error) -> HttpResponse {
+    disk_errors::note(&error);
+    failed(error)
 }
 
 /// 500: the reason is only logged on this node.

@@ -52,6 +52,8 @@ kinds! {
     SharedDiskLow = "shared_disk_low",
     /// A node has found damaged blob files since its last scrub began.
     DamageFound = "damage_found",
+    /// In the last minute, a request has failed because of an error of the disk.
+    DiskFailing = "disk_failing",
     /// In the last day, blob files have disappeared that the node did not delete.
     FilesVanished = "files_vanished",
     /// Syncs of the log take so long that elections may fail.

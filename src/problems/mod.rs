@@ -3,6 +3,7 @@
 //! `health` looks for them and hands them to [`Problems`]. `flotilla status`, the pages, the API, the log, the metric
 //! and Kubernetes Events are views of that list.
 
+pub(crate) mod disk_errors;
 mod kinds;
 
 use std::collections::BTreeMap;

@@ -92,7 +92,11 @@ impl Secret {
             let [tokens, operator] = Purpose::ALL.map(|purpose| derived(&secret, purpose.label()));
             signing.push([tokens?, operator?].map(|key| hmac::Key::new(hmac::HMAC_SHA256, &key)));
         }
-        ensure!(!peers.is_empty(), "no line begins with `{SECRET_LINE}`: is this a secret file?");
+        ensure!(
+            !peers.is_empty(),
+            "no line begins with `{SECRET_LINE}`, so this is not a cluster secret. Use the `secret_file` of a node, or for a new \
+             cluster the output of `flotilla secret new`"
+        );
         ensure!(peers.len() <= LINES_MAX, "more than {LINES_MAX} secret lines: delete those that are no longer used");
         let certificate = pem.certificates().ok().context(incomplete)?.swap_remove(0);
         let key = pem.private_key().ok().context(incomplete)?;

@@ -217,6 +217,12 @@ fn files_that_vanish_and_cannot_be_replaced() -> Result<()> {
         fs::remove_dir_all(folder)?;
         views.show(cluster, "files_vanished", "1 blob file has disappeared").await?;
         views.show(cluster, "task_failing", "the task \"repair\" fails").await?;
+        let id = [("x-request-id", "one-push")];
+        let path = format!("/v2/other/blobs/uploads/?digest={}", sha256(&layer));
+        want(&views.client, Method::POST, &path, &id, layer.clone(), &[500]).await?;
+        views.show(cluster, "disk_failing", "a request has failed on the disk").await?;
+        let log = cluster.node(0).log();
+        ensure!(log.lines().any(|line| line.contains("ERROR") && line.ends_with("request_id=one-push")), "{log}");
         fs::create_dir(folder)?;
         views.lose(cluster, "task_failing").await?;
         views.lose(cluster, "copies_missing").await

@@ -83,6 +83,12 @@ impl ConnectionFailure {
         }
     }
 
+    /// Whether something listens at the address, and has answered in an unexpected way.
+    pub fn is_from_a_server(&self) -> bool {
+        use ConnectionFailure::{Closed, NoAnswer, NoRoute, NoSuchHost, Other, Refused, TooManyConnections};
+        !matches!(self, NoSuchHost | Refused | NoRoute | NoAnswer | Closed | TooManyConnections | Other(_))
+    }
+
     /// What to do if a peer port fails like this.
     pub fn remedy_for_peer(&self) -> &'static str {
         match self {

@@ -65,6 +65,7 @@ fn addresses(config: &Config) -> Vec<Warning> {
             Ok(_) => {}
         }
     }
+    found.extend(url_misses_port(config));
     let ports = [("listen", config.listen), ("peer_listen", config.peer_listen)];
     for (key, address) in ports.into_iter().chain(config.admission.listen.map(|address| ("admission.listen", address)))
     {
@@ -90,6 +91,18 @@ fn misses_port(config: &Config, advertised: &[SocketAddr]) -> Option<Warning> {
             config.peer_advertise
         );
         ("peer_advertise", reason)
+    })
+}
+
+/// Warns if the URL for clients has this node's host, but another port than the node.
+fn url_misses_port(config: &Config) -> Option<Warning> {
+    let url = reqwest::Url::parse(&config.advertise_url).ok().filter(|_| config.trusted_proxies.is_empty())?;
+    let (host, _) = config.peer_advertise.rsplit_once(':')?;
+    (url.host_str() == Some(host) && url.port_or_known_default() != Some(config.listen.port())).then(|| {
+        (
+            "advertise_url",
+            format!("clients only reach this node there if something forwards it to `listen`, {}", config.listen),
+        )
     })
 }
 
