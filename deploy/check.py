@@ -1,5 +1,6 @@
 """Checks rendered manifests: the schemas of Kubernetes, the profile `restricted`, and the webhooks."""
 
+import json
 import sys
 
 import kubernetes_validate
@@ -67,12 +68,21 @@ def check(document, expected):
         assert webhooks == expected[kind], "differs from deploy/admission/webhooks.yaml"
 
 
+def config_maps(documents: list[dict]) -> list[dict[str, str]]:
+    """The contents of all ConfigMaps."""
+    return [document["data"] for document in documents if document["kind"] == "ConfigMap"]
+
+
+def settings(documents: list[dict]) -> dict[str, str]:
+    """The variables of the nodes."""
+    return next(data for data in config_maps(documents) if "FLOTILLA_SHUTDOWN_TIMEOUT" in data)
+
+
 def check_grace_period(documents):
     """The hook, the wait for the other nodes, running requests and the last answers must fit into the grace period."""
     pod = next(document for document in documents if document["kind"] == "StatefulSet")["spec"]["template"]["spec"]
-    settings = next(document["data"] for document in documents if document["kind"] == "ConfigMap")
     hook = pod["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]
-    requests = int(settings["FLOTILLA_SHUTDOWN_TIMEOUT"].removesuffix("s"))
+    requests = int(settings(documents)["FLOTILLA_SHUTDOWN_TIMEOUT"].removesuffix("s"))
     assert hook + 2 * requests + 15 <= pod["terminationGracePeriodSeconds"], "the grace period is too short"
 
 
@@ -94,9 +104,11 @@ def check_company(documents):
     kinds = {document["kind"]: document for document in documents}
     for document in documents:
         assert document["metadata"]["labels"]["team"] == "platform", document["metadata"]
+    with open("deploy/chart/dashboard.json") as file:
+        assert [json.loads(data["flotilla.json"]) for data in config_maps(documents) if "flotilla.json" in data] == [json.load(file)]
     assert not {"team", "tier"} & set(selectors(documents)), "a selector must not change with the labels"
     assert kinds["StatefulSet"]["spec"]["volumeClaimTemplates"][0]["metadata"] == {"name": "data"}
-    assert kinds["ConfigMap"]["data"]["FLOTILLA_TRUSTED_PROXIES"] == "10.42.7.0/24,fd00:7::/64"
+    assert settings(documents)["FLOTILLA_TRUSTED_PROXIES"] == "10.42.7.0/24,fd00:7::/64"
     for kind, registry, tier in [("StatefulSet", "registry.example.com", "storage"), ("CronJob", "images.example.com", "base")]:
         template = pod_template(kinds[kind])
         pod, container = template["spec"], template["spec"]["containers"][0]

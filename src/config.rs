@@ -196,6 +196,11 @@ pub(crate) struct Config {
     #[arg(skip)]
     #[serde(skip)]
     pub(crate) flaws: Vec<Refused>,
+
+    /// The values that do not fit the others. `check-config` only warns of them, because earlier releases accepted them.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) doubts: Vec<Refused>,
 }
 
 /// The audit log of this node, in the directory `audit` of `data_dir`. There is none with `auth` = off.
@@ -424,8 +429,7 @@ impl Loaded {
             Config::from_arg_matches(&sources::parse(&given)).expect("each value was checked when it was read");
         let config = Config { flaws: given.flaws(), ..config }.with_both_families_in_a_pod();
         let mut loaded = Self { config, origins: given.origins() };
-        loaded.config.flaws.extend(loaded.unused_certificate());
-        loaded.config.flaws.extend(loaded.wrong_addresses());
+        loaded.config.doubts = loaded.unused_certificate().into_iter().chain(loaded.wrong_addresses()).collect();
         match loaded.config.contradiction() {
             // Blame the setting that was given, not the default that it contradicts.
             Some((keys, reason)) => {

@@ -165,8 +165,13 @@ impl World {
         }
     }
 
+    /// What an operator would write into `peers` now.
+    fn peers(&self) -> Vec<String> {
+        self.machines.keys().filter(|peer| **peer != TWIN).map(|peer| self.dns.address_of(*peer)).collect()
+    }
+
     fn start(&mut self, number: usize) {
-        let peers = self.machines.keys().filter(|peer| **peer != TWIN).map(|peer| self.dns.address_of(*peer)).collect();
+        let peers = self.peers();
         let (plan, Some(machine)) = (&self.plan, self.machines.get_mut(&number)) else { return };
         let (id, highest) = (machine.id(), machine.highest);
         let deaf_until_ms = self.clone_deaf_until_ms.filter(|_| number == TWIN);

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use flotilla_storage::data_dir;
 use rustix::fs::{Access, access};
 
@@ -15,7 +15,6 @@ use super::input;
 use super::output::{complain, say};
 use crate::config::{Config, Flags, Loaded, TlsFiles};
 use crate::documents;
-use crate::health::of_node::certificate_name;
 use crate::http::certificate::{CertificateSource, PortCertificate};
 use crate::secret::ClusterSecret;
 use crate::timestamp::{expiry, now};
@@ -43,6 +42,7 @@ impl CheckConfig {
             complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));
         }
         loaded.config.flaws.iter().for_each(complain);
+        loaded.config.doubts.iter().for_each(|doubt| complain(format_args!("warning: {doubt}")));
         for (key, warning) in warnings::of_settings(&loaded) {
             complain(format_args!("warning: {key} ({}): {warning}", loaded.origin(key)));
         }
@@ -61,32 +61,18 @@ fn problems(config: &Config) -> Vec<(&'static str, anyhow::Error)> {
         ("data_dir", check_data_dir(&config.data_dir)),
         ("kubeconfig", config.kubeconfig.as_deref().map_or(Ok(()), readable)),
         ("secret_file", ClusterSecret::check(config)),
-        ("admission.tls_cert", config.admission.tls().map_or(Ok(()), |files| load_current(files).map(drop))),
-        ("tls.cert", config.tls.files().map_or(Ok(()), |files| check_names(config, &load_current(files)?))),
-        ("tls.names", check_issued(config)),
+        ("admission.tls_cert", config.admission.tls().map_or(Ok(()), check_certificate)),
+        ("tls.cert", config.tls.files().map_or(Ok(()), check_certificate)),
         ("admission.policies", config.admission.policies.as_deref().map_or(Ok(()), check_policies)),
     ];
     checks.into_iter().filter_map(|(key, checked)| Some((key, checked.err()?))).collect()
 }
 
-/// Loads a certificate that clients would accept now.
-fn load_current(files: TlsFiles) -> anyhow::Result<PortCertificate> {
-    let certificate = PortCertificate::load(CertificateSource::Files(files))?;
-    let ends = Duration::from_secs(certificate.ends_at());
+/// Checks that the files can be loaded, and have not expired.
+fn check_certificate(files: TlsFiles) -> anyhow::Result<()> {
+    let ends = Duration::from_secs(PortCertificate::load(CertificateSource::Files(files))?.ends_at());
     ensure!(ends.is_zero() || ends > now(), "the certificate {}: replace its files", expiry(ends));
-    Ok(certificate)
-}
-
-fn check_names(config: &Config, certificate: &PortCertificate) -> anyhow::Result<()> {
-    let problem = certificate_name(config, certificate).filter(|_| config.tls.enabled);
-    problem.map_or(Ok(()), |problem| Err(anyhow!("{}. {}", problem.message, problem.remedy)))
-}
-
-/// Issues the certificate as a start would. A secret that is missing or damaged is reported by itself.
-fn check_issued(config: &Config) -> anyhow::Result<()> {
-    let secret = ClusterSecret::read(&config.secret_file).ok();
-    let Some(secret) = secret.filter(|_| config.tls.enabled && config.tls.files().is_none()) else { return Ok(()) };
-    check_names(config, &PortCertificate::load(CertificateSource::Authority(secret, config.tls.names.clone()))?)
+    Ok(())
 }
 
 /// Checks that a node can use the directory, without creating it.

@@ -36,7 +36,11 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(node.guard.access().refusals().problems());
     let remedy = "Correct it, check with `flotilla check-config`, and restart the node";
     found.extend(
-        node.config.flaws.iter().map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
+        node.config
+            .flaws
+            .iter()
+            .chain(&node.config.doubts)
+            .map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
     );
     found.extend(upstreams(node));
     found.extend(running_images(node));

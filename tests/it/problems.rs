@@ -52,7 +52,8 @@ impl Views {
             let count: usize = count.context("no metric")?.parse()?;
             ensure!((count > 0) == is_there, "the metric is {count}");
             let log = cluster.node(0).log();
-            let log = log.rsplit("data_dir").next().unwrap_or_default().replace("\":\"", "=\"");
+            let log = log.replace("\":\"", "=\"");
+            let log = log.rsplit("data_dir=").next().unwrap_or_default();
             let [begun, ended] =
                 ["problem", "resolved"].map(|field| log.matches(&format!("{field}=\"{name}\"")).count());
             ensure!(

@@ -102,7 +102,7 @@ async fn wrong_address(cluster: &mut Cluster) -> Result<()> {
     let lost = cluster.add(&["--peer-advertise", "127.0.0.1:9"])?;
     until_ok(SOON, "the newcomer is told why", async || {
         let log = lost.log_tail();
-        ensure!(log.contains("does not answer at its `peer_advertise` 127.0.0.1:9"), "{log}");
+        ensure!(log.contains("cannot be reached at its `peer_advertise` 127.0.0.1:9 (connection refused)"), "{log}");
         Ok(())
     })
     .await?;

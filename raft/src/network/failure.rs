@@ -65,7 +65,8 @@ impl ConnectionFailure {
         });
         match typed {
             Some(Self::TooManyConnections) => Self::TooManyConnections,
-            _ if error.is_dns() => Self::NoSuchHost,
+            // A resolver of our own may refuse a name for other reasons.
+            _ if error.is_dns() && causes(error).any(|cause| cause.is::<io::Error>()) => Self::NoSuchHost,
             _ if error.is_timeout() => Self::NoAnswer,
             Some(typed) => typed,
             // The outermost error only adds the URL, which may contain a signature.

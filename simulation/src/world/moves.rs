@@ -57,9 +57,11 @@ impl World {
 
     /// Restarts the nodes that the cluster does not call with new `peers`, if none of theirs leads to a member any more.
     pub(super) fn update_peers(&mut self) {
+        let peers = self.peers();
         let is_lost = |process: &Process| {
             let mut addresses = self.addresses.values().filter(|address| **address != process.host.address);
-            self.addresses.get(&process.host.id) != Some(&process.host.address)
+            process.peers != peers
+                && self.addresses.get(&process.host.id) != Some(&process.host.address)
                 && !addresses.any(|address| process.peers.contains(address))
         };
         let lost = self.machines.iter().filter(|(_, machine)| machine.process.as_ref().is_some_and(is_lost));

@@ -10,6 +10,9 @@ use rustix::process::{Resource, getrlimit};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::config::{Auth, Config, LEFT_OUT, Loaded, Origin};
+use crate::health::of_node::certificate_name;
+use crate::http::certificate::{CertificateSource, PortCertificate};
+use crate::secret::ClusterSecret;
 use crate::values::pem;
 
 /// With fewer open files, a node accepts less than a thousand connections.
@@ -28,6 +31,7 @@ pub(super) fn of_settings(loaded: &Loaded) -> Vec<Warning> {
     found.extend(addresses(config));
     found.extend(without_effect(loaded));
     found.extend(free_space(config));
+    found.extend(missing_names(config));
     for (key, files) in [("tls.cert", config.tls.files()), ("admission.tls_cert", config.admission.tls())] {
         found.extend(files.and_then(|files| broken_chain(&files.cert)).map(|reason| (key, reason)));
     }
@@ -142,6 +146,20 @@ fn free_space(config: &Config) -> Option<Warning> {
     let free = ByteSize(disk.f_bavail.saturating_mul(disk.f_frsize));
     (free < config.min_free)
         .then(|| ("min_free", format!("only {free} are free in `data_dir`, so pushes would be refused")))
+}
+
+/// Loads or issues the certificate of the client port as a start would. Files that cannot be read are reported elsewhere.
+fn missing_names(config: &Config) -> Option<Warning> {
+    let (key, source) = match config.tls.files() {
+        _ if !config.tls.enabled => return None,
+        Some(files) => ("tls.cert", CertificateSource::Files(files)),
+        None => {
+            let secret = ClusterSecret::read(&config.secret_file).ok()?;
+            ("tls.names", CertificateSource::Authority(secret, config.tls.names.clone()))
+        }
+    };
+    let problem = certificate_name(config, &PortCertificate::load(source).ok()?)?;
+    Some((key, format!("{}. {}", problem.message, problem.remedy)))
 }
 
 /// Why clients may be unable to verify the certificate in this file.
