@@ -40,7 +40,8 @@ fn healing(events: &Events) -> Result<(), Violation> {
     let (mut since_ms, mut has_written) = (None, false);
     for (at_ms, event) in events {
         match (event, since_ms) {
-            (Event::Healing, _) => since_ms = Some(*at_ms),
+            // Nodes that have all moved wait for their operator.
+            (Event::Healing, _) | (Event::Confirmed(_), Some(_)) => since_ms = Some(*at_ms),
             (Event::Answered { reply: Reply::Done { .. }, .. }, Some(since_ms)) => {
                 has_written |= at_ms - since_ms <= WRITES_WITHIN_MS;
             }

@@ -14,7 +14,7 @@ const BUGS: [(&str, &[&str]); 9] = [
     ("VoteAtOnce", &["I25: a new node"]),
     ("RemoveWithoutQuorum", &["I25: no removal", "the cluster heals"]),
     ("RaiseLevelEarly", &["I29:"]),
-    ("TrustMoves", &["I12: a copy"]),
+    ("TrustMoves", &["I12: a copy", "I10, I12:", "the cluster heals"]),
 ];
 
 /// Returns whether all bugs are found.

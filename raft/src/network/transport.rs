@@ -166,9 +166,17 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let Copy::State(state) = snapshot.snapshot else {
             return Err(StreamingError::Network(NetworkError::from_string("this snapshot has no rows to send")));
         };
-        let sender = Sender { client: &self.client, address: &self.address(), to: self.target };
+        let address = self.address();
+        // Otherwise, the copy would wait a minute for the old address.
+        let moved = async {
+            while self.address() == address {
+                tokio::time::sleep(RETRY_EACH).await;
+            }
+        };
+        let sender = Sender { client: &self.client, address: &address, to: self.target };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
+            () = moved => Err(StreamingError::Unreachable(Unreachable::from_string("it has moved during the copy"))),
             sent = sender.send(vote, &state) => {
                 let response = sent.map_err(|problem| StreamingError::from(rpc_error(problem)))?;
                 let index = snapshot.meta.last_log_id.filter(|_| response.vote == vote).map_or(0, |last| last.index);
