@@ -33,8 +33,8 @@ pub(super) enum Cluster {
     Upgrade(Node),
     /// Confirm that half of the nodes or more have moved to new peer addresses, so that no leader can vouch for them.
     ///
-    /// Run this once, with the URL of any node. Make sure first that nothing runs at the old addresses, or can start there again.
-    /// The command checks that as far as the nodes can reach these addresses. Otherwise, there would be two clusters.
+    /// Run this once, with the URL of any node. Make sure first that nothing runs at the old addresses, or can start there again,
+    /// or there will be two clusters. The command can only check the old addresses that the nodes still reach.
     ConfirmMove(Node),
     Recover(Recover),
 }

@@ -101,7 +101,7 @@ fn differences<'a>(nodes: impl Iterator<Item = (&'a str, &'a SharedSettings)>) -
     names.into_iter().filter(|(_, values)| values.len() > 1).map(|(key, values)| {
         let values: Vec<_> = values.into_iter().map(|(value, names)| format!("{value} on {}", listed(names))).collect();
         let consequence = match key {
-            "auth" => ". Clients can use the node that asks for the least",
+            "auth" => ". Clients can choose the least strict node",
             "replicas" | "min_copies" => ". A push only gets the copies that its node asks for",
             _ => "",
         };

@@ -31,7 +31,7 @@ pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
     let mut found = Vec::from_iter(storage(name, size, store.used_bytes(), store.is_at_limit(), enlarge));
     found.extend(disk_errors::recent().map(|error| {
         let remedy = "Check the disk, and that the node's user owns everything in `data_dir`";
-        Problem::new(ProblemKind::DiskFailing, name, format!("a request has failed on the disk: {error}"), remedy)
+        Problem::new(ProblemKind::DiskFailing, name, format!("a disk error made a request fail: {error}"), remedy)
     }));
     // If the disk does not say, the task that holds its reserve fails.
     let Ok(free) = store.free_bytes() else { return found };

@@ -164,7 +164,7 @@ fn the_leader_follows_a_node_that_moves_but_not_a_copy() -> Result<()> {
         // Now the original is silent, but has confirmed more than the copy has.
         cluster.node(2).stop().await?;
         cluster.node(copy).restart()?;
-        stops_with(cluster.node(copy), "is an older copy of that of the node at").await?;
+        stops_with(cluster.node(copy), "is older than the one used by the node at").await?;
 
         // A typo is not accepted, and correcting it is enough.
         readdress(cluster, &[2])?;

@@ -221,7 +221,7 @@ fn files_that_vanish_and_cannot_be_replaced() -> Result<()> {
         let id = [("x-request-id", "one-push")];
         let path = format!("/v2/other/blobs/uploads/?digest={}", sha256(&layer));
         want(&views.client, Method::POST, &path, &id, layer.clone(), &[500]).await?;
-        views.show(cluster, "disk_failing", "a request has failed on the disk").await?;
+        views.show(cluster, "disk_failing", "a disk error made a request fail").await?;
         let log = cluster.node(0).log();
         ensure!(log.lines().any(|line| line.contains("ERROR") && line.ends_with("request_id=one-push")), "{log}");
         fs::create_dir(folder)?;

@@ -334,7 +334,7 @@ impl Liveness {
             self.pinging();
             let members = progress.borrow().members.clone();
             for member in members.iter() {
-                // Who has the address that this node has left is for the leader to find out.
+                // Only the leader checks what still answers at the old address of this node.
                 let has_left = member.id == own_id && member.record.peer_address != own_address;
                 if has_left || in_flight.lock().insert(member.id, ()).is_some() {
                     continue;

@@ -46,7 +46,7 @@ fn reason(last: u64, known: u64) -> String {
 /// Why a node must stop that has less than its id had at this other address.
 pub(super) fn reason_elsewhere(address: &str) -> String {
     format!(
-        "this data directory is an older copy of that of the node at {address}. To move that node, stop it, and use its \
+        "this data directory is older than the one used by the node at {address}. To move that node, stop it, and use its \
          current directory. If that is lost, run `flotilla node rebuild` with this configuration, and start this node again. \
          To add a node, set `data_dir` to a new directory"
     )
@@ -140,7 +140,7 @@ impl Consensus {
             let last = self.raft().with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index)).await;
             let Ok(last) = last else { return };
             task.succeeded();
-            // Until a node has the entry with its new address, the others may speak of the process at the old one.
+            // Until a node has the entry with its new address, what the others report may be about the process at the old one.
             let logged = self.inner.routes.logged(self.node_id());
             if known > last && logged.is_none_or(|record| record.peer_address == self.record().peer_address) {
                 if let Some(address) = moved_to(self.client(), self.options(), &self.other_members()).await {

@@ -45,7 +45,7 @@ impl Confirmed {
         }
     }
 
-    /// Follows the members as of a revision. It forgets nodes that are none, and what a node had confirmed before its move:
+    /// Follows the members as of a revision. It forgets former members, and what a node had confirmed before its move:
     /// a majority has all of that (ADR 0019).
     pub(crate) fn follow(&self, members: &[Member], revision: u64) {
         let mut nodes = self.0.lock();

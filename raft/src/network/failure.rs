@@ -24,7 +24,7 @@ pub enum ConnectionFailure {
     /// The other side has closed the connection.
     #[error("the connection was closed")]
     Closed,
-    /// This process has run out of file descriptors or local ports.
+    /// This process has run out of file descriptors.
     #[error("too many connections or open files")]
     TooManyConnections,
     /// The port answers a TLS handshake with something else.

@@ -213,7 +213,7 @@ pub(crate) fn listing(repository: &RepositoryName, child: &Digest, index: &Diges
     [listings(repository, child), index.to_key()].concat()
 }
 
-/// The row that exists while deleted manifests are compared with new rules, with the last key of their queue that was.
+/// The row that exists while deleted manifests are compared with new rules, and holds the last key that was compared.
 pub(crate) fn requeued() -> Vec<u8> {
     key(Keyspace::Meta, &[b"requeued"])
 }
