@@ -21,6 +21,7 @@ use ring::signature::{self as crypto, RsaPublicKeyComponents, UnparsedPublicKey,
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use tokio::runtime::Handle;
 
 use super::LoginError;
 use crate::documents::authorities;
@@ -71,6 +72,7 @@ struct Known {
     kubernetes: Option<Kubernetes>,
     /// A document whose URL or `ca` changes needs other keys. `None` is Kubernetes.
     keys: Mutex<HashMap<Option<OpenIdServer>, Arc<PublicKeys>>>,
+    runtime: Handle,
 }
 
 /// Where an OpenID Connect issuer is, and which further authorities may vouch for it.
@@ -81,12 +83,13 @@ struct OpenIdServer {
 }
 
 /// The public keys of an issuer.
-#[derive(Default)]
 struct PublicKeys {
     /// With the time when they were fetched.
     known: Mutex<Option<(Arc<JwkSet>, Instant)>>,
     /// The last attempt. Locked during an attempt.
     tried: tokio::sync::Mutex<Option<Attempt>>,
+    /// Where attempts run and wait for each other. On a worker that is busy with clients, they would take too long.
+    runtime: Handle,
 }
 
 /// An attempt to fetch keys.
@@ -103,10 +106,11 @@ enum KeySource {
 }
 
 impl Issuers {
+    /// Keys are fetched on the runtime of the caller.
     pub(super) fn new(kubernetes: Option<Kubernetes>) -> Self {
         // It is already installed if a process has several nodes, as in tests.
         let _ = RING.install_default();
-        Self(Arc::new(Known { kubernetes, keys: Mutex::default() }))
+        Self(Arc::new(Known { kubernetes, keys: Mutex::default(), runtime: Handle::current() }))
     }
 
     /// Verifies a token of this issuer, or of Kubernetes if there is none.
@@ -125,7 +129,7 @@ impl Issuers {
             (None, None) => return Err(unknown_issuer()),
         };
         let header = decode_header(token).map_err(|error| refused(reason(&error, "")))?;
-        let keys = self.0.keys.lock().entry(server).or_default().clone();
+        let keys = self.0.keys.lock().entry(server).or_insert_with(|| PublicKeys::new(&self.0.runtime)).clone();
         let key = match keys.find(&source, header.kid.as_deref()).await {
             Ok(None) if issuer.is_none() => return Err(unknown_issuer()),
             Ok(key) => key.ok_or_else(|| refused("its key is unknown"))?,
@@ -169,6 +173,10 @@ fn reason(error: &TokenError, audience: &str) -> String {
 }
 
 impl PublicKeys {
+    fn new(runtime: &Handle) -> Arc<Self> {
+        Arc::new(Self { known: Mutex::default(), tried: tokio::sync::Mutex::default(), runtime: runtime.clone() })
+    }
+
     /// The key with this id. Tokens need not name it if there is only one.
     async fn find(self: &Arc<Self>, source: &KeySource, id: Option<&str>) -> Result<Option<Jwk>, Unreachable> {
         let find = || {
@@ -181,19 +189,19 @@ impl PublicKeys {
             };
             Some((key?.clone(), fetched.elapsed()))
         };
+        let fetch = || self.runtime.spawn(self.clone().fetch(source.clone()));
         if let Some((key, age)) = find() {
             if age > KEYS_LIFETIME {
-                let (this, source) = (self.clone(), source.clone());
-                tokio::spawn(async move { this.fetch(&source).await });
+                drop(fetch());
             }
             return Ok(Some(key));
         }
-        self.fetch(source).await?;
+        fetch().await.unwrap_or(Err(Unreachable))?;
         Ok(find().map(|(key, _)| key))
     }
 
     /// Fetches the keys, unless somebody tried a moment ago.
-    async fn fetch(&self, source: &KeySource) -> Result<(), Unreachable> {
+    async fn fetch(self: Arc<Self>, source: KeySource) -> Result<(), Unreachable> {
         let mut tried = self.tried.lock().await;
         if let Some(Attempt { at, is_failed }) = &*tried
             && at.elapsed() < if *is_failed { RETRY_EVERY } else { FETCH_EVERY }

@@ -11,6 +11,7 @@ pub(crate) mod passwords;
 mod refusals;
 mod robots;
 pub(crate) mod token;
+mod turn;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -37,6 +38,7 @@ use issuers::Issuers;
 use passwords::Passwords;
 use refusals::LoginRefusals;
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
+use turn::Turn;
 
 /// Members of this group may do everything, whatever the access rules say.
 pub(crate) const ADMINS: &str = "admins";
@@ -95,8 +97,8 @@ struct AccessInner {
     compared: AtomicU64,
     /// When the log last mentioned that a robot's token expires soon.
     announced: Mutex<HashMap<Arc<str>, Instant>>,
-    /// Held while one request reads changed accounts for all others.
-    reading: tokio::sync::Mutex<()>,
+    /// Taken while one request reads changed accounts for all others.
+    reading: Turn,
 }
 
 /// The bearer of an access token, and the secret that verified it.
@@ -178,7 +180,7 @@ impl Access {
             accounts: Mutex::default(),
             compared: AtomicU64::new(0),
             announced: Mutex::default(),
-            reading: tokio::sync::Mutex::default(),
+            reading: Turn::default(),
         }))
     }
 
@@ -235,11 +237,16 @@ impl Access {
 
     /// Reads the accounts again, unless another request has just done so.
     async fn read_accounts(&self, changed: u64) -> Result<Arc<Accounts>, StorageError> {
-        let _reading = self.0.reading.lock().await;
-        let known = self.0.accounts.lock().clone();
-        if known.changed >= changed && !known.cluster.is_nil() {
-            return Ok(known);
-        }
+        let (_reading, known) = loop {
+            let reading = self.0.reading.take_or_wait().await;
+            let known = self.0.accounts.lock().clone();
+            if known.changed >= changed && !known.cluster.is_nil() {
+                return Ok(known);
+            }
+            if let Some(reading) = reading {
+                break (reading, known);
+            }
+        };
         let (documents, registry) = (self.0.documents.clone(), self.0.consensus.registry().clone());
         let read = tokio::task::spawn_blocking(move || Accounts::read(&documents, &registry, changed)).await;
         let read = Arc::new(read.map_err(|error| StorageError::Corrupt { what: format!("accounts: {error}") })??);

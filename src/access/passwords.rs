@@ -4,6 +4,9 @@
 //! address within the last hour is neither delayed nor hashed again, so an attack does not lock out active users. A wrong
 //! password that is repeated counts once, or a forgotten client could lock out its owner. Networks with several failures
 //! share a queue of their own, which uses little processor time. So an attack from a few networks delays nobody else.
+//!
+//! A password that is known to be right from another address needs no hash, so a rollout costs one. It still waits for its
+//! place in the queue: if it were accepted sooner than a wrong one is counted, guessing would be free.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -13,7 +16,8 @@ use argon2::password_hash::SaltString;
 use argon2::{Argon2, PasswordHash, PasswordHasher as _, PasswordVerifier as _};
 use quick_cache::sync::Cache;
 use ring::hmac;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
 
 use super::LoginError;
 use crate::values::password::normalized;
@@ -34,14 +38,19 @@ const FORGOTTEN: Duration = Duration::from_secs(10 * 60);
 /// The most passwords, and the most sources of failures, that are remembered.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// The most logins that may wait for their password to be verified. Each takes about 30 ms of processor time.
-const WAITING_MAX: usize = 100;
+/// The most logins that may wait in each queue. It must hold all machines of a rollout while the first one is verified.
+const WAITING_MAX: usize = 10_000;
 
-/// After this many failures, a network is in the other queue, in which fewer may wait.
+/// A login counts as one more for every this many bytes of its name and password.
+const PLACE_BYTES: usize = 1024;
+
+/// How long a login may wait. Each hash takes about 30 ms of processor time, and containerd gives up after 30 seconds.
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
+
+/// After this many failures, a network is in the other queue.
 const SUSPICIOUS: u32 = 5;
-const SUSPICIOUS_WAITING_MAX: usize = 20;
 
-/// How long the other queue rests after each password, as a multiple of the time that it took.
+/// How long the other queue rests after each wrong password, as a multiple of the time that it took.
 const REST: u32 = 9;
 
 /// The hash that is verified for unknown users, so that they take as long as known ones.
@@ -70,7 +79,13 @@ struct Failures {
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Passwords(Arc<Known>);
+pub(super) struct Passwords {
+    known: Arc<Known>,
+    /// For all other networks.
+    usual: Queue,
+    /// For networks with several failures.
+    suspicious: Queue,
+}
 
 struct Known {
     /// Passwords that were right, as HMACs, with the time of their verification.
@@ -80,124 +95,179 @@ struct Known {
     failures: Cache<LoginSource, Failures>,
     /// A random key, so that the memory of this process contains no hash that could be attacked offline.
     key: hmac::Key,
-    /// For all other networks.
-    usual: Queue,
-    /// For networks with several failures.
-    suspicious: Queue,
 }
 
-/// Verifying takes a lot of memory and time, so each queue does it one at a time.
+/// A password that a client has sent.
+struct Guess {
+    address: IpAddr,
+    account: String,
+    password: String,
+    /// The hash of the account's password; `None` if there is no such account.
+    hash: Option<String>,
+}
+
+type Verdict = Result<(), LoginError>;
+
+/// A guess in a queue.
+struct Waiting {
+    guess: Guess,
+    verdict: oneshot::Sender<Verdict>,
+    _places: OwnedSemaphorePermit,
+}
+
+/// Verifying takes a lot of memory and time, so one task does it for each queue.
+#[derive(Clone)]
 struct Queue {
-    turn: Arc<Semaphore>,
-    waiting: Arc<Semaphore>,
+    waiting: mpsc::UnboundedSender<Waiting>,
+    places: Arc<Semaphore>,
 }
 
 impl Queue {
-    fn new(waiting_max: usize) -> Self {
-        Self { turn: Arc::new(Semaphore::new(1)), waiting: Arc::new(Semaphore::new(waiting_max)) }
+    /// Starts the task, which ends when the queue is dropped. The usual queue passes guesses on to the `suspicious` one if
+    /// their network has had several failures in the meantime.
+    fn start(known: Arc<Known>, suspicious: Option<Self>) -> Self {
+        let (waiting, mut next) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Some(Waiting { guess, verdict, _places }) = next.recv().await {
+                if verdict.is_closed() {
+                    continue;
+                }
+                if let Some(suspicious) = suspicious.as_ref().filter(|_| known.is_suspicious(guess.address)) {
+                    suspicious.add(guess, verdict);
+                    continue;
+                }
+                let (result, wasted) = known.decide(guess).await;
+                // The client may have disconnected. Its failure counts anyway.
+                let _ = verdict.send(result);
+                if suspicious.is_none() && !wasted.is_zero() {
+                    tokio::time::sleep(wasted * REST).await;
+                }
+            }
+        });
+        Self { waiting, places: Arc::new(Semaphore::new(WAITING_MAX)) }
     }
 
-    /// Waits for a turn, which ends when the permits are dropped.
-    async fn turn(&self) -> Result<[OwnedSemaphorePermit; 2], LoginError> {
-        let waiting = self.waiting.clone().try_acquire_owned().map_err(|_| LoginError::Busy)?;
-        let turn = self.turn.clone().acquire_owned().await.map_err(|_| LoginError::Busy)?;
-        Ok([turn, waiting])
+    /// Drops `verdict` if the queue is full.
+    fn add(&self, guess: Guess, verdict: oneshot::Sender<Verdict>) {
+        let places = u32::try_from(1 + (guess.account.len() + guess.password.len()) / PLACE_BYTES).unwrap_or(u32::MAX);
+        if let Ok(_places) = self.places.clone().try_acquire_many_owned(places) {
+            let _ = self.waiting.send(Waiting { guess, verdict, _places });
+        }
+    }
+}
+
+impl Guess {
+    /// Whether the password matches the hash. Blocks.
+    fn is_right(&self) -> bool {
+        let Self { password, hash, .. } = self;
+        let parsed = PasswordHash::new(hash.as_deref().unwrap_or(NOBODY));
+        // As it was sent first: releases up to 0.12 hashed it that way.
+        let forms = [Some(password.clone()), Some(normalized(password)).filter(|other| other != password)];
+        let fits =
+            |hash| forms.iter().flatten().any(|form| Argon2::default().verify_password(form.as_bytes(), &hash).is_ok());
+        parsed.is_ok_and(fits) && hash.is_some()
     }
 }
 
 impl Passwords {
+    /// Starts the tasks of the queues on the runtime of the caller.
     pub(super) fn new() -> Self {
-        Self(Arc::new(Known {
+        let known = Arc::new(Known {
             right: Cache::new(REMEMBERED_MAX),
             wrong: Cache::new(REMEMBERED_MAX),
             failures: Cache::new(REMEMBERED_MAX),
             key: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
-            usual: Queue::new(WAITING_MAX),
-            suspicious: Queue::new(SUSPICIOUS_WAITING_MAX),
-        }))
+        });
+        let suspicious = Queue::start(known.clone(), None);
+        Self { usual: Queue::start(known.clone(), Some(suspicious.clone())), suspicious, known }
     }
 
     /// Verifies the password of an account whose hash this is; `None` if there is no such account.
-    pub(super) async fn verify(
-        &self,
-        address: IpAddr,
-        account: &str,
-        password: &str,
-        hash: Option<String>,
-    ) -> Result<(), LoginError> {
-        let fingerprint = self.fingerprint(address, account, hash.as_deref().unwrap_or_default(), password);
-        let was_right = || self.0.right.get(&fingerprint).is_some_and(|at| at.elapsed() < REMEMBERED);
-        if was_right() {
-            return Ok(());
+    pub(super) async fn verify(&self, address: IpAddr, account: &str, password: &str, hash: Option<String>) -> Verdict {
+        let guess = Guess { address, account: account.to_owned(), password: password.to_owned(), hash };
+        if let Some(verdict) = self.known.by_address(&guess) {
+            return verdict;
         }
-        if self.0.wrong.get(&fingerprint).is_some_and(|at| at.elapsed() < FORGOTTEN) {
-            return Err(LoginError::WrongPassword);
-        }
-        self.check_failures(address, account)?;
-        let source = LoginSource { address: wide(address), account: String::new() };
-        let (turn, is_suspicious) = loop {
-            let is_suspicious = || self.failures(&source).is_some_and(|failures| failures.count >= SUSPICIOUS);
-            let before = is_suspicious();
-            let turn = if before { &self.0.suspicious } else { &self.0.usual }.turn().await?;
-            if is_suspicious() == before {
-                break (turn, before);
-            }
-        };
-        // Clients often send several requests at once, and the first one has just verified their password.
-        if was_right() {
-            return Ok(());
-        }
-        // Others may have failed in the meantime.
-        self.check_failures(address, account)?;
-        let (this, account, password) = (self.clone(), account.to_owned(), password.to_owned());
-        // The work continues if the client disconnects, so its result is stored and its turn ends there.
-        let is_right = tokio::task::spawn_blocking(move || {
-            let began = Instant::now();
-            let parsed = PasswordHash::new(hash.as_deref().unwrap_or(NOBODY));
-            // As it was sent first: releases up to 0.12 hashed it that way.
-            let forms = [Some(password.clone()), Some(normalized(&password)).filter(|other| *other != password)];
-            let fits = |hash| {
-                forms.iter().flatten().any(|form| Argon2::default().verify_password(form.as_bytes(), &hash).is_ok())
-            };
-            let is_right = parsed.is_ok_and(fits) && hash.is_some();
-            match is_right {
-                true => this.0.right.insert(fingerprint, Instant::now()),
-                false => {
-                    this.0.wrong.insert(fingerprint, Instant::now());
-                    this.failed(address, &account);
-                }
-            }
-            let rest = began.elapsed() * if is_suspicious { REST } else { 0 };
-            tokio::spawn(async move {
-                tokio::time::sleep(rest).await;
-                drop(turn);
-            });
-            is_right
-        });
-        if is_right.await.unwrap_or_default() { Ok(()) } else { Err(LoginError::WrongPassword) }
+        let queue = if self.known.is_suspicious(address) { &self.suspicious } else { &self.usual };
+        let (sender, verdict) = oneshot::channel();
+        queue.add(guess, sender);
+        timeout(WAIT_LIMIT, verdict).await.ok().and_then(Result::ok).unwrap_or(Err(LoginError::Busy))
     }
 
     /// Counts an invalid token that was used as a password. Like a wrong password, it counts once. Returns why the client
     /// cannot log in: `error`, or too many failures before.
     pub(super) fn refuse_token(&self, address: IpAddr, account: &str, token: &str, error: LoginError) -> LoginError {
         // Tokens are the same whatever name the client adds.
-        let fingerprint = self.fingerprint(address, "", "", token);
-        if self.0.wrong.get(&fingerprint).is_some_and(|at| at.elapsed() < FORGOTTEN) {
+        let known = &self.known;
+        let fingerprint = known.fingerprint(Some(address), "", "", token);
+        if known.was_wrong(&fingerprint) {
             return error;
         }
-        if let Err(too_many) = self.check_failures(address, account) {
+        if let Err(too_many) = known.check_failures(address, account) {
             return too_many;
         }
-        self.0.wrong.insert(fingerprint, Instant::now());
-        self.failed(address, account);
+        known.wrong.insert(fingerprint, Instant::now());
+        known.failed(address, account);
         error
     }
+}
 
-    /// The hash belongs to it, so a changed password is verified again. So does the address, or others could guess
-    /// without a limit, and the account, or unknown ones would be refused sooner than known ones.
-    fn fingerprint(&self, address: IpAddr, account: &str, hash: &str, password: &str) -> [u8; 32] {
-        let mut context = hmac::Context::with_key(&self.0.key);
-        for part in [&*network(address).to_string(), account, hash, password] {
+impl Known {
+    /// The verdict that follows from the earlier logins of the same address, if any.
+    fn by_address(&self, guess: &Guess) -> Option<Verdict> {
+        let fingerprint = self.fingerprint_of(Some(guess.address), guess);
+        if self.was_right(&fingerprint) {
+            return Some(Ok(()));
+        }
+        if self.was_wrong(&fingerprint) {
+            return Some(Err(LoginError::WrongPassword));
+        }
+        self.check_failures(guess.address, &guess.account).err().map(Err)
+    }
+
+    /// Decides about the first guess of a queue, and remembers the verdict. Returns how long a wrong password took as well.
+    async fn decide(&self, guess: Guess) -> (Verdict, Duration) {
+        // The same address may have sent the same password in the meantime, or others that were wrong.
+        if let Some(verdict) = self.by_address(&guess) {
+            return (verdict, Duration::ZERO);
+        }
+        let (here, anywhere) = (self.fingerprint_of(Some(guess.address), &guess), self.fingerprint_of(None, &guess));
+        if !self.was_right(&anywhere) {
+            let (began, address, account) = (Instant::now(), guess.address, guess.account.clone());
+            if !tokio::task::spawn_blocking(move || guess.is_right()).await.unwrap_or_default() {
+                self.wrong.insert(here, Instant::now());
+                self.failed(address, &account);
+                return (Err(LoginError::WrongPassword), began.elapsed());
+            }
+            self.right.insert(anywhere, Instant::now());
+        }
+        self.right.insert(here, Instant::now());
+        (Ok(()), Duration::ZERO)
+    }
+
+    fn was_right(&self, fingerprint: &[u8; 32]) -> bool {
+        self.right.get(fingerprint).is_some_and(|at| at.elapsed() < REMEMBERED)
+    }
+
+    fn was_wrong(&self, fingerprint: &[u8; 32]) -> bool {
+        self.wrong.get(fingerprint).is_some_and(|at| at.elapsed() < FORGOTTEN)
+    }
+
+    fn is_suspicious(&self, address: IpAddr) -> bool {
+        let source = LoginSource { address: wide(address), account: String::new() };
+        self.failures(&source).is_some_and(|failures| failures.count >= SUSPICIOUS)
+    }
+
+    fn fingerprint_of(&self, address: Option<IpAddr>, guess: &Guess) -> [u8; 32] {
+        self.fingerprint(address, &guess.account, guess.hash.as_deref().unwrap_or_default(), &guess.password)
+    }
+
+    /// The hash belongs to it, so a changed password is verified again. So does the account, or unknown ones would be refused
+    /// sooner than known ones. One without an address may only be looked up by a queue, or others could guess without a limit.
+    fn fingerprint(&self, address: Option<IpAddr>, account: &str, hash: &str, password: &str) -> [u8; 32] {
+        let mut context = hmac::Context::with_key(&self.key);
+        let network = address.map(|address| network(address).to_string()).unwrap_or_default();
+        for part in [&*network, account, hash, password] {
             context.update(&part.len().to_le_bytes());
             context.update(part.as_bytes());
         }
@@ -208,7 +278,7 @@ impl Passwords {
     /// Refuses a login if there were too many failures before.
     fn check_failures(&self, address: IpAddr, account: &str) -> Result<(), LoginError> {
         let wait = sources(address, account).into_iter().filter_map(|(source, free)| {
-            let failures = self.0.failures.get(&source)?;
+            let failures = self.failures.get(&source)?;
             wait_after(failures.count, free).checked_sub(failures.last.elapsed())
         });
         match wait.max().filter(|wait| !wait.is_zero()) {
@@ -219,7 +289,7 @@ impl Passwords {
 
     /// The recent failures of a source.
     fn failures(&self, source: &LoginSource) -> Option<Failures> {
-        self.0.failures.get(source).filter(|failures| failures.last.elapsed() < FORGOTTEN)
+        self.failures.get(source).filter(|failures| failures.last.elapsed() < FORGOTTEN)
     }
 
     /// Counts a failed login.
@@ -227,7 +297,7 @@ impl Passwords {
         let wide = LoginSource { address: wide(address), account: String::new() };
         for source in sources(address, account).map(|(source, _)| source).into_iter().chain([wide]) {
             let count = self.failures(&source).map_or(0, |failures| failures.count).saturating_add(1);
-            self.0.failures.insert(source, Failures { count, last: Instant::now() });
+            self.failures.insert(source, Failures { count, last: Instant::now() });
         }
     }
 }
@@ -306,7 +376,7 @@ mod tests {
         let passwords = Passwords::new();
         let count = || {
             let all = LoginSource { address: HERE, account: String::new() };
-            passwords.failures(&all).map_or(0, |failures| failures.count)
+            passwords.known.failures(&all).map_or(0, |failures| failures.count)
         };
         for name in ["alice", "bob", "carol"] {
             passwords.verify(HERE, name, "same", None).await.expect_err("unknown");
@@ -316,6 +386,52 @@ mod tests {
             passwords.refuse_token(HERE, name, "token", LoginError::WrongPassword);
         }
         assert_eq!(count(), 4);
+    }
+
+    #[tokio::test]
+    async fn a_rollout_is_accepted_whole_also_from_a_network_with_failures() {
+        for (addresses, failures) in [(1, 0), (1000, 0), (1, SUSPICIOUS)] {
+            let (passwords, hash) = (Passwords::new(), hashed("right").ok());
+            (0..failures).for_each(|_| passwords.known.failed(HERE, "bob"));
+            let address = |number: u32| Ipv4Addr::from_bits(Ipv4Addr::new(192, 0, 2, 1).to_bits() + number % addresses);
+            let logins =
+                (0..1000).map(|number| passwords.verify(address(number).into(), "alice", "right", hash.clone()));
+            futures::future::try_join_all(logins).await.expect("all are accepted");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_password_from_another_address_needs_no_hash_but_a_place_in_the_queue() {
+        // Nothing matches this hash, so the password can only be accepted from memory.
+        let (passwords, hash) = (Passwords::new(), Some(NOBODY.to_owned()));
+        let known = &passwords.known;
+        known.right.insert(known.fingerprint(None, "alice", NOBODY, "right"), Instant::now());
+        let full = passwords.usual.places.try_acquire_many(WAITING_MAX as u32).expect("it is empty");
+        assert!(matches!(passwords.verify(HERE, "alice", "right", hash.clone()).await, Err(LoginError::Busy)));
+        drop(full);
+        passwords.verify(HERE, "alice", "right", hash.clone()).await.expect("it is known");
+        (0..ACCOUNT_FAILURES + 6).for_each(|_| known.failed(THERE, "alice"));
+        assert!(matches!(passwords.verify(THERE, "alice", "right", hash).await, Err(LoginError::TooManyFailures(_))));
+    }
+
+    #[tokio::test]
+    async fn a_wrong_password_of_many_clients_at_once_counts_once() {
+        let (passwords, hash) = (Passwords::new(), hashed("new").ok());
+        let logins = (0..50).map(|_| passwords.verify(HERE, "alice", "old", hash.clone()));
+        let verdicts = futures::future::join_all(logins).await;
+        assert!(verdicts.iter().all(|verdict| matches!(verdict, Err(LoginError::WrongPassword))));
+        passwords.verify(HERE, "alice", "new", hash).await.expect("the address is not locked out");
+    }
+
+    #[tokio::test]
+    async fn guesses_that_arrive_at_once_have_the_same_limit() {
+        let (passwords, hash) = (Passwords::new(), hashed("right").ok());
+        let guesses: Vec<_> = (0..200).map(|number| format!("wrong{number}")).collect();
+        let logins = guesses.iter().map(|guess| passwords.verify(HERE, "alice", guess, hash.clone()));
+        let verdicts = futures::future::join_all(logins).await;
+        let tried = verdicts.iter().filter(|verdict| matches!(verdict, Err(LoginError::WrongPassword))).count();
+        // On a slow machine, the first waits end in the meantime.
+        assert!((5..=11).contains(&tried), "{tried}");
     }
 
     #[test]

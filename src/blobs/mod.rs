@@ -42,7 +42,7 @@ use tally::Tally;
 
 pub(crate) use copies::CopyError;
 pub(crate) use fanout::Fanout;
-pub(crate) use pieces::{BodyError, Pieces};
+pub(crate) use pieces::{BodyError, Pieces, Transfer};
 pub(crate) use read_repair::Claim;
 pub(crate) use replication::{Redundancy, ReplicaSource, Replication};
 pub(crate) use tally::{Compared, Presence, ScannedBlobs};

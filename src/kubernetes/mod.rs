@@ -34,6 +34,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Api, Client, Config};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -57,8 +58,12 @@ const FAILURE_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a request waits for the API server, unless it is part of a list.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
-/// The most questions about permissions that may wait at once.
-const WAITING_MAX: usize = 100;
+/// The most questions about permissions that are asked at once.
+const ASKED_MAX: usize = 100;
+
+/// The most questions that may wait until they are asked, and for how long. Each machine of a rollout may cause one.
+const WAITING_MAX: usize = 10_000;
+const WAIT_LIMIT: Duration = Duration::from_secs(10);
 
 /// The most questions per second that the requests of one account may cause.
 const QUESTIONS: NonZeroU32 = NonZeroU32::new(20).expect("positive");
@@ -86,6 +91,9 @@ pub(crate) struct Kubernetes {
     /// How many questions each account may cause.
     rates: Arc<Cache<ServiceAccount, Arc<DefaultDirectRateLimiter>>>,
     waiting: Arc<Semaphore>,
+    asked: Arc<Semaphore>,
+    /// Where questions are asked. On a worker that is busy with clients, they would miss their time limit.
+    runtime: Handle,
     /// When the log last said that there is no answer.
     complained: Arc<Mutex<Option<Instant>>>,
 }
@@ -204,6 +212,8 @@ impl Kubernetes {
             answers: Arc::new(Cache::new(REMEMBERED_MAX)),
             rates: Arc::new(Cache::new(REMEMBERED_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            asked: Arc::new(Semaphore::new(ASKED_MAX)),
+            runtime: Handle::current(),
             complained: Arc::default(),
         }))
     }
@@ -228,17 +238,30 @@ impl Kubernetes {
     ) -> Option<bool> {
         let question = Question { account: account.clone(), verb: needed.to_string(), repository: repository.clone() };
         let lifetime = |answer: CachedAnswer| if answer.is_some() { ANSWER_LIFETIME } else { FAILURE_LIFETIME };
-        if let Some((answer, at)) = self.answers.get(&question)
-            && at.elapsed() < lifetime(answer)
-        {
-            return answer;
-        }
-        let new_rate = || Ok::<_, Infallible>(Arc::new(RateLimiter::direct(Quota::per_second(QUESTIONS))));
-        let Ok(rate) = self.rates.get_or_insert_with(account, new_rate);
-        rate.check().ok()?;
-        let _turn = self.waiting.try_acquire().ok()?;
-        let asked = timeout(ANSWER_LIMIT, self.ask(&question)).await;
-        let answer = match asked.map_err(anyhow::Error::from).and_then(|asked| asked) {
+        self.answers.remove_if(&question, |(answer, at)| at.elapsed() >= lifetime(*answer));
+        // Requests with the same question wait for the first one, and do not count towards the limits.
+        let answer = self.answers.get_or_insert_async(&question, async {
+            let new_rate = || Ok::<_, Infallible>(Arc::new(RateLimiter::direct(Quota::per_second(QUESTIONS))));
+            let Ok(rate) = self.rates.get_or_insert_with(account, new_rate);
+            rate.check().map_err(drop)?;
+            let place = self.waiting.clone().try_acquire_owned().map_err(drop)?;
+            let (this, question) = (self.clone(), question.clone());
+            let answer = self.runtime.spawn(async move {
+                let _place = place;
+                this.answer(&question).await
+            });
+            Ok::<_, ()>((answer.await.map_err(drop)?, Instant::now()))
+        });
+        answer.await.ok()?.0
+    }
+
+    /// Asks as soon as few enough other questions are being asked.
+    async fn answer(&self, question: &Question) -> CachedAnswer {
+        let asked = async {
+            let _turn = timeout(WAIT_LIMIT, self.asked.acquire()).await.context("too many questions are waiting")??;
+            timeout(ANSWER_LIMIT, self.ask(question)).await?
+        };
+        match asked.await {
             Ok(answer) => Some(answer),
             Err(error) => {
                 let mut complained = self.complained.lock();
@@ -248,9 +271,7 @@ impl Kubernetes {
                 }
                 None
             }
-        };
-        self.answers.insert(question, (answer, Instant::now()));
-        answer
+        }
     }
 
     async fn ask(&self, question: &Question) -> anyhow::Result<bool> {

@@ -243,6 +243,15 @@ fn service_accounts_log_in_and_get_permissions_from_roles() -> Result<()> {
         let refused = cluster.client().logged_in("y", &for_the_api_server).get("/v2/").await?.expect(&[401])?;
         ensure!(refused.text().contains("audience"), "{}", refused.text());
 
+        // A rollout causes one question, and does not use up those of its account.
+        let questions = || Ok::<_, anyhow::Error>(kubernetes.audit_log()?.matches("/subjectaccessreviews").count());
+        root.push("payments/new", "v1", &image, Way::Put).await?;
+        let (before, machine) = (questions()?, deployer.only(0));
+        for pulled in futures::future::join_all((0..60).map(|_| machine.manifest("payments/new", "v1"))).await {
+            pulled?.expect(&[200])?;
+        }
+        ensure!(questions()? - before <= 1, "{} questions", questions()? - before);
+
         // Logins and access rules need no answer from the API server, and nobody else waits for it.
         kubernetes.hang()?;
         deployer.manifest("team/app", "v1").await?.expect(&[200])?;

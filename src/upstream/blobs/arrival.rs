@@ -12,11 +12,9 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::sync::watch;
 
+use crate::blobs::Transfer;
 use crate::blocking::blocking;
 use crate::remote::RemoteError;
-
-/// How much is read at a time for a client, in bytes.
-const PIECE: u64 = 256 << 10;
 
 /// The number of the next [`Arrival`].
 static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -118,25 +116,25 @@ impl Arrival {
         &self,
         range: Range<u64>,
     ) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-        stream::unfold((self.clone(), range), |(arrival, range)| async move {
+        stream::unfold((self.clone(), range, Transfer::begin()), |(arrival, range, transfer)| async move {
             if range.is_empty() {
                 return None;
             }
-            let read = arrival.piece(&range).await;
+            let read = arrival.piece(&range, &transfer).await;
             let next = range.start + read.as_ref().map_or(0, |piece| piece.len() as u64);
-            Some((read, (arrival, next..range.end)))
+            Some((read, (arrival, next..range.end, transfer)))
         })
     }
 
-    /// The first bytes of a range, at most [`PIECE`].
-    async fn piece(&self, range: &Range<u64>) -> io::Result<Bytes> {
+    /// The first bytes of a range, fewer while many transfers run.
+    async fn piece(&self, range: &Range<u64>, transfer: &Transfer) -> io::Result<Bytes> {
         let ready = self.until(|progress| match &progress.end {
             _ if progress.readable > range.start => Some(Ok(progress.clone())),
             Some(Err(problem)) => Some(Err(problem.clone())),
             _ => None,
         });
         let Progress { first, file, readable, .. } = ready.await.map_err(io::Error::other)?;
-        let range = range.start..readable.min(range.end).min(range.start + PIECE);
+        let range = range.start..readable.min(range.end).min(range.start + transfer.piece_size() as u64);
         let (Some(file), false) = (file, range.start < first.len() as u64) else {
             return Ok(first.slice(range.start as usize..first.len().min(range.end as usize)));
         };
