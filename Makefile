@@ -99,6 +99,8 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	$(CHAOS) clients --count 200
 	$(CHAOS) ci-pushes
 	$(CHAOS) upstreams
+	$(CHAOS) rollout
+	$(CHAOS) rollout --nodes 3 --mib 16
 	$(CHAOS) import
 	$(CHAOS) limited-import
 	$(CHAOS) watch

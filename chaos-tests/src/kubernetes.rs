@@ -209,6 +209,13 @@ impl Kubernetes {
         self.path("kubeconfig")
     }
 
+    /// Writes a kubeconfig that logs in with this token instead, and returns its path.
+    pub(crate) fn kubeconfig_with(&self, token: &str) -> anyhow::Result<PathBuf> {
+        let path = self.path("token.kubeconfig");
+        fs::write(&path, kubeconfig(self.address, token))?;
+        Ok(path)
+    }
+
     /// A client of the API server with all permissions.
     pub fn client(&self) -> Client {
         let client = Client::over(trusting_http(), vec![format!("https://{}", self.address)]);

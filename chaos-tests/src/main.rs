@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use chaos_tests::life::{LifeOptions, life};
-use chaos_tests::scenarios::{self, AdmissionSize, CatchUp, KubernetesChoice};
+use chaos_tests::scenarios::{self, AdmissionSize, CatchUp, KubernetesChoice, RolloutOptions};
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
@@ -184,6 +184,8 @@ enum Scenario {
         #[arg(long, default_value_t = 1024)]
         quota_mib: usize,
     },
+    /// Many machines log in and pull the same image at once: no pull fails, few requests go elsewhere, and memory stays low.
+    Rollout(RolloutOptions),
     /// Many clients push and pull at the same time.
     Clients {
         #[arg(long, default_value_t = 200)]
@@ -268,6 +270,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Upstreams { clients, mib, quota_mib } => scenarios::upstreams(clients, mib, quota_mib, seed).await,
         Scenario::LimitedImport { tags, pulls } => scenarios::limited_import(tags, pulls).await,
         Scenario::Import { images } => scenarios::import(images, seed).await,
+        Scenario::Rollout(options) => scenarios::rollout(options, seed).await,
         Scenario::Clients { count } => scenarios::clients(count, seed).await,
     }?;
     println!("passed");
