@@ -97,6 +97,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	$(CHAOS) big-blob
 	$(CHAOS) no-quorum
 	$(CHAOS) clients --count 200
+	$(CHAOS) fairness
 	$(CHAOS) ci-pushes
 	$(CHAOS) upstreams
 	$(CHAOS) rollout

@@ -35,6 +35,7 @@ mod remote;
 mod request_id;
 mod running;
 mod secret;
+mod shares;
 mod signals;
 mod signatures;
 mod timestamp;

@@ -171,6 +171,7 @@ fn start_tasks(node: &web::Data<Node>) {
         blocking(move || reserve::hold(&config.data_dir).map(drop)).await?
     });
     health::watch(node);
+    node.guard.shares().connections.start(tasks);
     recovery::withdraw_once_healthy(tasks, consensus.clone(), config.data_dir.clone());
     node.secret.follow(tasks, consensus.clone());
     certificates.clients.iter().for_each(|certificate| certificate.follow(tasks, "client certificate"));

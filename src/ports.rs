@@ -33,8 +33,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(620);
 /// How many connections may wait to be accepted.
 const BACKLOG: i32 = 4096;
 
-/// The most client connections at a time.
-const CONNECTIONS_MAX: usize = 50_000;
+/// The most connections of other nodes at a time.
+const PEER_CONNECTIONS_MAX: usize = 50_000;
 
 /// How long a review in progress may delay the stop of a node.
 const WEBHOOK_MAX: Duration = Duration::from_secs(5);
@@ -128,6 +128,7 @@ fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Server
     let server = HttpServer::new(app)
         .workers(workers())
         .keep_alive(KEEP_ALIVE)
+        .max_connections(PEER_CONNECTIONS_MAX / workers())
         .tcp_nodelay(true)
         .disable_signals()
         .on_connect(move |connection, data| accepting.remember(connection, data))
@@ -137,6 +138,7 @@ fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Server
 
 fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
     let (pause, certificate) = (node.config.body_timeout, node.certificates.clients.clone());
+    let connections = node.guard.shares().connections.clone();
     let app = move || {
         App::new()
             .app_data(node.clone())
@@ -156,11 +158,14 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
         .workers(workers())
         .keep_alive(KEEP_ALIVE)
         .client_request_timeout(pause)
-        .max_connections(connections_max() / workers())
-        .on_connect(move |connection, _| {
+        .max_connections(connections.with_reserve().div_ceil(workers()))
+        // By default, a few hundred connections that never finish their handshake keep all others waiting.
+        .max_connection_rate(connections.with_reserve())
+        .on_connect(move |connection, data| {
             let tls = connection.downcast_ref::<TlsStream<TcpStream>>().map(|stream| stream.get_ref().0);
             if let Some(connection) = connection.downcast_ref::<TcpStream>().or(tls) {
                 end_when_stalled(connection, pause);
+                connections.seat(connection).map(|seat| data.insert(seat));
             }
         })
         .tcp_nodelay(true)
@@ -177,6 +182,8 @@ fn serve_webhooks(
     node: Data<Node>,
     certificate: &Arc<PortCertificate>,
 ) -> anyhow::Result<ServerHandle> {
+    // Anyone can connect, and must not take the open files of the other ports.
+    let connections_max = node.guard.shares().connections.limit() / 4;
     let validate = |node: Data<Node>, request, body| webhooks::validate(node.admission.clone(), request, body);
     let confirm = |node: Data<Node>, request, body| webhooks::confirm(node.admission.clone(), request, body);
     let mutate = |node: Data<Node>, request, body| webhooks::mutate(node.admission.clone(), request, body);
@@ -194,6 +201,7 @@ fn serve_webhooks(
     let server = HttpServer::new(app)
         .workers(workers())
         .keep_alive(KEEP_ALIVE)
+        .max_connections(connections_max.div_ceil(workers()))
         .tcp_nodelay(true)
         .disable_signals()
         .shutdown_timeout(WEBHOOK_MAX.as_secs())
@@ -209,12 +217,6 @@ fn spawned(server: Server) -> ServerHandle {
 
 fn workers() -> usize {
     std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2))
-}
-
-/// The most client connections at a time. A download needs two more files. The rest is for storage and the other nodes.
-fn connections_max() -> usize {
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4;
-    usize::try_from(files).unwrap_or(usize::MAX).min(CONNECTIONS_MAX)
 }
 
 /// Serves the OCI Distribution API. Every other request that the guard lets through has its own handler.

@@ -186,6 +186,12 @@ enum Scenario {
     },
     /// Many machines log in and pull the same image at once: no pull fails, few requests go elsewhere, and memory stays low.
     Rollout(RolloutOptions),
+    /// One robot floods each pool of a node in turn: another client's p99 stays below a second, and no probe fails.
+    Fairness {
+        /// The duration of each flood.
+        #[arg(long, default_value_t = 10)]
+        seconds: u64,
+    },
     /// Many clients push and pull at the same time.
     Clients {
         #[arg(long, default_value_t = 200)]
@@ -271,6 +277,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::LimitedImport { tags, pulls } => scenarios::limited_import(tags, pulls).await,
         Scenario::Import { images } => scenarios::import(images, seed).await,
         Scenario::Rollout(options) => scenarios::rollout(options, seed).await,
+        Scenario::Fairness { seconds } => scenarios::fairness::fairness(seconds).await,
         Scenario::Clients { count } => scenarios::clients(count, seed).await,
     }?;
     println!("passed");

@@ -9,6 +9,7 @@ use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
 use crate::node::Node;
+use crate::shares;
 use crate::timestamp::rfc3339;
 
 /// The maximum number of tags in a plan.
@@ -69,6 +70,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
+    let _turn = shares::turn().await?;
     let expired = node.upkeep.expired_tags(PLAN_MAX).await?;
     let tags = expired.tags.into_iter().map(|one| RetentionTag {
         repository: one.repository.into(),

@@ -92,6 +92,10 @@ pub(super) async fn transact(
     for (number, TagChange { repository, digest, .. }) in changes.iter().enumerate() {
         let needed = if digest.is_some() { Permission::Push } else { Permission::Manage };
         if !client.may(needed, Some(repository)) {
+            // Only the first tags of a refused transaction are recorded.
+            if let Some(notes) = request.extensions_mut().get_mut::<HandlerNotes>() {
+                notes.also.swap(0, number);
+            }
             let message = format!("{} may not {needed} {repository}", client.name());
             return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message).in_change(number as u32));
         }

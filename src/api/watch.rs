@@ -17,12 +17,14 @@ use crate::feed::event::{Event, Message, MessageContent};
 use crate::feed::subscribers::{RepositoryFilter, Subscription};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::decimal;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::{Code, HttpError, blocking_in_turn};
 use crate::http::guard::PAGE_CHALLENGE;
 use crate::http::request::{header, query};
 use crate::http::view::View;
 use crate::node::Node;
 use crate::oci::past;
+use crate::shares::Claimant;
+use crate::shares::watchers::WatcherPlace;
 
 /// If there are no events for this time, a comment line is sent, so that the connection is not considered dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -74,9 +76,10 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
     let wanted = RepositoryFilter::parse(pattern)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let wait = query(&request, "wait").map(|text| seconds(&text)).transpose()?;
+    let claimant = Claimant::current().ok_or_else(HttpError::internal)?;
+    let share = node.guard.shares().watchers.take(&claimant.holder).ok_or_else(too_many)?;
     // Join the feed before reading the state. Then every change is in the state or in the feed.
-    let subscription =
-        node.feed.subscribe(wanted).ok_or_else(|| HttpError::busy("this node has the maximum number of watchers"))?;
+    let subscription = node.feed.subscribe(wanted);
     let since = header(&request, LAST_EVENT_ID).map(Into::into).or_else(|| query(&request, "since"));
     let place = match since {
         Some(text) => {
@@ -90,7 +93,7 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
         }
     };
     check_kept(&node, place)?;
-    let watcher = Watcher { node, view, subscription, place, is_behind: true };
+    let watcher = Watcher { node, view, claimant, share, subscription, place, is_behind: true };
     match wait {
         Some(wait) => watcher.poll(wait).await,
         None => Ok(HttpResponse::Ok()
@@ -99,6 +102,10 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
             .insert_header((FLOTILLA_REVISION, decimal(place.revision)))
             .streaming(watcher.stream())),
     }
+}
+
+fn too_many() -> HttpError {
+    HttpError::busy("this node has the maximum number of watchers, and this client has its share of them")
 }
 
 fn check_kept(node: &Node, place: Place) -> Result<(), HttpError> {
@@ -131,6 +138,8 @@ fn seconds(text: &str) -> Result<Duration, HttpError> {
 struct Watcher {
     node: web::Data<Node>,
     view: View,
+    claimant: Claimant,
+    share: WatcherPlace,
     subscription: Subscription,
     /// All events up to this place have been sent.
     place: Place,
@@ -147,6 +156,8 @@ enum Next {
     Nothing,
     /// The node is stopping, or the next changes are no longer kept. The client learns the reason when it reconnects.
     End,
+    /// The client has to give way to others.
+    Crowded,
 }
 
 impl Watcher {
@@ -158,7 +169,7 @@ impl Watcher {
             match told {
                 Next::Told => Some((Ok(text.freeze()), watcher)),
                 Next::Nothing => Some((Ok(Bytes::from_static(b":\n\n")), watcher)),
-                Next::End => None,
+                Next::End | Next::Crowded => None,
             }
         })
     }
@@ -167,6 +178,9 @@ impl Watcher {
     async fn poll(mut self, wait: Duration) -> Result<HttpResponse, HttpError> {
         let mut events = Vec::new();
         let told = self.next(Instant::now() + wait, |message| events.push(message.event.clone())).await;
+        if told == Next::Crowded {
+            return Err(too_many());
+        }
         // If only its permissions changed, the next poll identifies the client again.
         if told == Next::End && self.view.client().is_current(self.node.guard.access()) {
             check_kept(&self.node, self.place)?;
@@ -184,6 +198,9 @@ impl Watcher {
             // The client may no longer see the same repositories. It has to identify itself again.
             if !self.view.client().is_current(self.node.guard.access()) {
                 return Next::End;
+            }
+            if self.share.lost.is_cancelled() {
+                return Next::Crowded;
             }
             let told = match self.is_behind {
                 true => self.read_state(&mut publish).await,
@@ -203,7 +220,8 @@ impl Watcher {
             return Err(Next::End);
         }
         let (view, after) = (self.view.clone(), self.place);
-        let Ok(Ok(batch)) = web::block(move || view.changes(after, BATCH_MAX)).await else {
+        let turn = self.claimant.turn().await.map_err(|_| Next::Crowded)?;
+        let Ok(batch) = blocking_in_turn(turn, move || view.changes(after, BATCH_MAX)).await else {
             return Err(Next::End);
         };
         // Checked after reading, because changes may have been deleted in the meantime.
@@ -232,6 +250,7 @@ impl Watcher {
             biased;
             _ = self.subscription.events.recv_many(&mut events, BATCH_MAX) => {}
             () = self.node.feed.stop().cancelled() => return Err(Next::End),
+            () = self.share.lost.cancelled() => return Err(Next::Crowded),
             () = sleep_until(deadline) => {
                 // The channel was empty, so there were no matching events up to `passed`.
                 self.place = self.place.max(passed);
@@ -243,8 +262,7 @@ impl Watcher {
         }
         if events.is_empty() {
             // This watcher did not keep up, so read the rest from the state.
-            let subscription = self.node.feed.subscribe(self.subscription.wanted.clone());
-            self.subscription = subscription.ok_or(Next::End)?;
+            self.subscription = self.node.feed.subscribe(self.subscription.wanted.clone());
             self.is_behind = true;
         }
         let mut told = 0;

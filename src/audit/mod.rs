@@ -6,11 +6,11 @@
 //!
 //! Requests without a login have files of their own. Anyone can send many of them, and they must not push out the others.
 
+mod pruning;
 mod record;
 mod search;
 
 use std::borrow::Cow;
-use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -25,7 +25,9 @@ use bytesize::ByteSize;
 use parking_lot::Mutex;
 
 use crate::config::AuditConfig;
+use crate::shares::{Holder, Pool, Shortage, Tally};
 use crate::timestamp::{now, rfc3339};
+use pruning::{CURRENT, FILES, files};
 use record::Lines;
 pub(crate) use record::{AuditRecord, abbreviated};
 pub(crate) use search::{Action, AuditFilter, FOUND_MAX, SearchError, newest};
@@ -33,20 +35,24 @@ pub(crate) use search::{Action, AuditFilter, FOUND_MAX, SearchError, newest};
 /// The most bytes that may wait to be written.
 const WAITING_MAX: usize = 8 << 20;
 
+/// With more bytes waiting, the disk is not keeping up, and the clients that add the most are slowed down.
+const BEHIND_FROM: usize = WAITING_MAX / 4;
+
+/// How many bytes a client may add to these before its requests wait, and how long each of them waits at most.
+const BEHIND_SHARE: usize = 256 << 10;
+const DELAY_MAX: Duration = Duration::from_secs(1);
+
 /// How often the thread writes what is waiting.
 const WRITE_EVERY: Duration = Duration::from_millis(100);
 
 /// How often the file is synced. A power cut loses the records of this time.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// How often a new file is begun, and the number of files that share the maximum size.
+/// How often a new file is begun.
 const FILE_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
-const FILES: u64 = 10;
 
 /// The most pieces that wait to be written to standard output.
 const STDOUT_WAITING_MAX: usize = 64;
-
-const CURRENT: &str = "audit.jsonl";
 
 /// The audit log of this node. Cheap to clone.
 #[derive(Clone)]
@@ -57,6 +63,7 @@ struct Logs {
     known: Log,
     /// All others.
     anonymous: Log,
+    shortage: Shortage,
 }
 
 /// The records of one directory.
@@ -68,6 +75,9 @@ struct AuditState {
     /// The name of this node.
     node: String,
     waiting: Mutex<Lines>,
+    /// The bytes that each client has added since the writer fell behind, and whether it has.
+    behind: Mutex<Tally>,
+    is_behind: AtomicBool,
     is_closed: AtomicBool,
     /// How many records were lost since the last one that is on disk.
     lost: AtomicU64,
@@ -84,9 +94,10 @@ impl AuditLog {
     pub(crate) fn start(dir: &Path, node: &str, config: &AuditConfig) -> std::io::Result<Self> {
         let half = AuditConfig { max_size: ByteSize::b(config.max_size.as_u64() / 2), ..config.clone() };
         let stdout = if config.stdout { Some(stdout()?) } else { None };
-        let known = Log::start(dir.to_owned(), node, &half, stdout.clone())?;
-        let anonymous = Log::start(dir.join("anonymous"), node, &half, stdout)?;
-        Ok(Self(Arc::new(Logs { known, anonymous })))
+        let shortage = Shortage::of(Pool::AuditLog);
+        let known = Log::start(dir.to_owned(), node, &half, stdout.clone(), shortage.clone())?;
+        let anonymous = Log::start(dir.join("anonymous"), node, &half, stdout, shortage.clone())?;
+        Ok(Self(Arc::new(Logs { known, anonymous, shortage })))
     }
 
     /// The name of this node.
@@ -97,6 +108,26 @@ impl AuditLog {
     /// Adds a record. Never waits for the disk.
     pub(crate) fn add(&self, record: &AuditRecord<'_>) {
         if record.authenticated_by.is_some() { &self.0.known } else { &self.0.anonymous }.add(record);
+    }
+
+    /// Whether this client adds records faster than the disk takes them, so that those of others could be lost.
+    pub(crate) fn is_behind_with(&self, holder: &Holder) -> bool {
+        let log = if matches!(holder, Holder::Account(_)) { &self.0.known } else { &self.0.anonymous };
+        // Pulls must continue if the disk hangs.
+        log.0.is_behind.load(Ordering::Relaxed) && !log.is_broken() && log.0.behind.lock().of(holder) > BEHIND_SHARE
+    }
+
+    /// Waits for a moment until that is no longer the case.
+    pub(crate) async fn catch_up_with(&self, holder: &Holder) {
+        let began = Instant::now();
+        while self.is_behind_with(holder) && began.elapsed() < DELAY_MAX {
+            tokio::time::sleep(WRITE_EVERY / 2).await;
+        }
+    }
+
+    /// The clients that have lately filled the log.
+    pub(crate) fn shortage(&self) -> &Shortage {
+        &self.0.shortage
     }
 
     /// Whether records of clients that logged in are being lost.
@@ -125,9 +156,10 @@ impl Log {
         node: &str,
         config: &AuditConfig,
         stdout: Option<SyncSender<Vec<u8>>>,
+        shortage: Shortage,
     ) -> std::io::Result<Self> {
         let log = Self::new(dir, node);
-        let writer = AuditWriter { stdout, ..AuditWriter::new(log.clone(), config.clone()) };
+        let writer = AuditWriter { stdout, shortage, ..AuditWriter::new(log.clone(), config.clone()) };
         let thread = std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run())?;
         *log.0.writer.lock() = Some(thread);
         Ok(log)
@@ -138,6 +170,8 @@ impl Log {
             dir,
             node: node.to_owned(),
             waiting: Mutex::default(),
+            behind: Mutex::default(),
+            is_behind: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             lost: AtomicU64::new(0),
             searching: Mutex::default(),
@@ -147,11 +181,29 @@ impl Log {
 
     fn add(&self, record: &AuditRecord<'_>) {
         let mut waiting = self.0.waiting.lock();
-        if waiting.text.len() < WAITING_MAX {
-            waiting.push(record);
-        } else {
+        let before = waiting.text.len();
+        if before >= WAITING_MAX {
             self.0.lost.fetch_add(1, Ordering::Relaxed);
+            return;
         }
+        waiting.push(record);
+        if before >= BEHIND_FROM
+            && let Some(holder) = pruning::sender(&record.who, record.authenticated_by.is_some(), &record.address)
+        {
+            self.0.behind.lock().add(&holder, waiting.text.len() - before);
+            self.0.is_behind.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Takes the lines that are waiting.
+    fn take(&self) -> Lines {
+        let mut waiting = self.0.waiting.lock();
+        if self.0.is_behind.swap(false, Ordering::Relaxed) {
+            *self.0.behind.lock() = Tally::default();
+        }
+        // About as much will arrive until the next time.
+        let next = Lines { text: Vec::with_capacity(waiting.text.len()), number: 0 };
+        std::mem::replace(&mut *waiting, next)
     }
 
     /// A record that says how many before it are missing.
@@ -187,6 +239,10 @@ struct AuditWriter {
     unsynced: u64,
     /// The losses that these records report.
     reported: u64,
+    shortage: Shortage,
+    /// The thread that deletes old files, and whether a file was begun since it started.
+    pruning: Option<JoinHandle<()>>,
+    must_prune: bool,
 }
 
 fn open(dir: &Path) -> std::io::Result<File> {
@@ -199,23 +255,20 @@ fn open(dir: &Path) -> std::io::Result<File> {
     Ok(file)
 }
 
-/// All files with the time of their last change, the oldest first.
-fn files(dir: &Path) -> std::io::Result<Vec<(SystemTime, PathBuf)>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        let modified = path.metadata().and_then(|metadata| metadata.modified());
-        if let (Some("jsonl"), Ok(modified)) = (path.extension().and_then(OsStr::to_str), modified) {
-            files.push((modified, path));
-        }
-    }
-    files.sort();
-    Ok(files)
-}
-
 impl AuditWriter {
     fn new(log: Log, config: AuditConfig) -> Self {
-        let mut writer = Self { log, config, stdout: None, stdout_lost: 0, file: None, unsynced: 0, reported: 0 };
+        let mut writer = Self {
+            log,
+            config,
+            stdout: None,
+            stdout_lost: 0,
+            file: None,
+            unsynced: 0,
+            reported: 0,
+            shortage: Shortage::of(Pool::AuditLog),
+            pruning: None,
+            must_prune: false,
+        };
         if let Err(error) = writer.reopen() {
             writer.fail(&error);
         }
@@ -231,18 +284,14 @@ impl AuditWriter {
         let (mut synced, mut began) = (Instant::now(), created.unwrap_or_else(|_| SystemTime::now()));
         loop {
             let is_closed = self.shared().is_closed.load(Ordering::Relaxed);
-            let waiting = {
-                let mut waiting = self.shared().waiting.lock();
-                // About as much will arrive until the next time.
-                let next = Lines { text: Vec::with_capacity(waiting.text.len()), number: 0 };
-                std::mem::replace(&mut *waiting, next)
-            };
+            let waiting = self.log.take();
             if waiting.number > 0 {
                 self.write(waiting);
             }
             if is_closed {
                 break;
             }
+            self.prune();
             std::thread::park_timeout(WRITE_EVERY);
             let is_old = began.elapsed().is_ok_and(|age| age >= FILE_LIFETIME);
             if synced.elapsed() < SYNC_EVERY || (self.unsynced == 0 && self.file.is_some() && !is_old) {
@@ -337,22 +386,28 @@ impl AuditWriter {
         Ok(metadata.len())
     }
 
-    /// Begins a new file, and deletes the oldest ones.
+    /// Begins a new file.
     fn rotate(&mut self) -> std::io::Result<()> {
         let dir = self.shared().dir.clone();
         let rotated = format!("audit-{}.jsonl", rfc3339(now().as_millis() as u64).replace(':', "-"));
         fs::rename(dir.join(CURRENT), dir.join(rotated))?;
-        self.reopen()?;
-        let mut size = 0;
-        for (modified, path) in files(&dir)?.into_iter().rev() {
-            size += path.metadata().map_or(0, |metadata| metadata.len());
-            let AuditConfig { max_size, max_age, .. } = self.config;
-            let is_excess = size > max_size.as_u64() || modified.elapsed().is_ok_and(|age| age > max_age);
-            if is_excess && let Err(error) = fs::remove_file(&path) {
-                tracing::warn!(%error, file = %path.display(), "cannot delete an old audit file");
-            }
+        self.must_prune = true;
+        self.reopen()
+    }
+
+    /// Deletes old files if a new one was begun. In another thread, because it may read them, and records must not wait.
+    fn prune(&mut self) {
+        if !self.must_prune || self.pruning.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            return;
         }
-        Ok(())
+        let (dir, config, shortage) = (self.shared().dir.clone(), self.config.clone(), self.shortage.clone());
+        let prune = move || {
+            if let Err(error) = pruning::prune(&dir, &config, &shortage) {
+                tracing::warn!(%error, dir = %dir.display(), "cannot delete old audit files");
+            }
+        };
+        self.pruning = std::thread::Builder::new().name("audit-pruning".to_owned()).spawn(prune).ok();
+        self.must_prune = self.pruning.is_none();
     }
 }
 
@@ -427,6 +482,24 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn only_the_client_that_outruns_the_disk_is_slowed_down() {
+        let (known, anonymous) = (Log::new("unused".into(), "n1"), Log::new("unused".into(), "n1"));
+        let log = AuditLog(Arc::new(Logs { known, anonymous, shortage: Shortage::of(Pool::AuditLog) }));
+        let add = |who: &str, bytes: usize| {
+            let (who, path) = (who.into(), "x".repeat(bytes).into());
+            log.add(&AuditRecord { who, path, authenticated_by: Some("password".into()), ..AuditRecord::default() });
+        };
+        let slowed = || ["robot:ci", "user:alice"].map(|who| log.is_behind_with(&Holder::Account(who.into())));
+        add("robot:ci", BEHIND_FROM);
+        add("user:alice", 100);
+        assert_eq!(slowed(), [false, false]);
+        add("robot:ci", BEHIND_SHARE);
+        assert_eq!(slowed(), [true, false]);
+        assert_eq!(log.0.known.take().number, 3);
+        assert_eq!(slowed(), [false, false]);
+    }
+
+    #[test]
     fn old_files_are_deleted_when_all_are_too_large() {
         let folder = tempfile::tempdir().expect("a folder");
         let mut writer = AuditWriter::new(Log::new(folder.path().to_owned(), "n1"), config(1000));
@@ -436,6 +509,8 @@ pub(super) mod tests {
             // Files are told apart by their milliseconds.
             std::thread::sleep(Duration::from_millis(2));
             writer.rotate().expect("rotated");
+            writer.prune();
+            writer.pruning.take().expect("a thread").join().expect("pruned");
         }
         let sizes = files(folder.path())
             .expect("listed")

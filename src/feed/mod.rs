@@ -37,8 +37,8 @@ impl Feed {
         feed
     }
 
-    /// Adds a watcher, which receives all matching changes from now on. `None` if there are too many watchers.
-    pub(crate) fn subscribe(&self, wanted: RepositoryFilter) -> Option<Subscription> {
+    /// Adds a watcher, which receives all matching changes from now on.
+    pub(crate) fn subscribe(&self, wanted: RepositoryFilter) -> Subscription {
         self.subscribers.subscribe(wanted)
     }
 

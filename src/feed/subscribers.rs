@@ -12,9 +12,6 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use super::event::Message;
 use crate::values::patterns;
 
-/// The maximum number of watchers per node.
-const WATCHERS_MAX: usize = 10_000;
-
 /// How many events a slow watcher may fall behind before it has to read from the state again.
 const EVENTS_MAX: usize = 1024;
 
@@ -65,12 +62,9 @@ struct Subscriptions {
 pub(crate) struct Subscribers(Arc<Mutex<Subscriptions>>);
 
 impl Subscribers {
-    /// Adds a watcher, which receives all matching changes from now on. `None` if there are too many watchers.
-    pub(crate) fn subscribe(&self, wanted: RepositoryFilter) -> Option<Subscription> {
+    /// Adds a watcher, which receives all matching changes from now on.
+    pub(crate) fn subscribe(&self, wanted: RepositoryFilter) -> Subscription {
         let mut subscriptions = self.0.lock();
-        if subscriptions.watchers >= WATCHERS_MAX {
-            return None;
-        }
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let number = subscriptions.next;
         subscriptions.next += 1;
@@ -83,7 +77,7 @@ impl Subscribers {
         };
         group.insert(number, sender);
         drop(subscriptions);
-        Some(Subscription { subscribers: self.clone(), wanted, number, events })
+        Subscription { subscribers: self.clone(), wanted, number, events }
     }
 
     /// The current number of watchers.
@@ -202,7 +196,7 @@ mod tests {
     fn a_watcher_hears_what_it_asked_for_and_nothing_else() {
         let subscribers = Subscribers::default();
         let mut subscriptions: Vec<_> = ["a/b", "a/*", "**", "**", "c"]
-            .map(|pattern| subscribers.subscribe(RepositoryFilter::parse(pattern).unwrap()).unwrap())
+            .map(|pattern| subscribers.subscribe(RepositoryFilter::parse(pattern).unwrap()))
             .into_iter()
             .collect();
         for (revision, repository) in [(1, "a/b"), (2, "a/c"), (3, "a/b/c"), (4, "c")] {
@@ -224,7 +218,7 @@ mod tests {
     #[test]
     fn a_watcher_that_does_not_keep_up_hears_the_end() {
         let subscribers = Subscribers::default();
-        let mut subscription = subscribers.subscribe(RepositoryFilter::parse("a").unwrap()).unwrap();
+        let mut subscription = subscribers.subscribe(RepositoryFilter::parse("a").unwrap());
         for revision in 1..=EVENTS_MAX as u64 + 2 {
             publish(&subscribers, revision, "a");
         }

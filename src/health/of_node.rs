@@ -34,6 +34,8 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
         found.extend(certificate.as_ref().and_then(|certificate| certificate_expiry(setting, certificate)));
     }
     found.extend(node.guard.access().refusals().problems());
+    found.extend(node.guard.shares().problems().chain(node.uploads.shortage().problems()));
+    found.extend(node.audit.iter().flat_map(|audit| audit.shortage().problems()));
     let remedy = "Correct it, check with `flotilla check-config`, and restart the node";
     found.extend(
         node.config

@@ -19,6 +19,7 @@ use crate::blobs::BlobError;
 use crate::blocking::blocking;
 use crate::problems::disk_errors;
 use crate::request_id;
+use crate::shares::{self, turns};
 
 /// The specification's error codes that this registry uses, and two of its own: `UNAVAILABLE` and `UNKNOWN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -409,10 +410,33 @@ where
     T: Send + 'static,
     E: Into<HttpError> + Send + 'static,
 {
-    match blocking(work).await {
-        Ok(result) => result.map_err(Into::into),
+    blocking_in_turn(shares::turn().await?, work).await
+}
+
+/// [`blocking_http`] for a request that has already waited for its turn.
+///
+/// # Errors
+/// As there.
+pub(crate) async fn blocking_in_turn<T, E>(
+    turn: Option<turns::Turn>,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, HttpError>
+where
+    T: Send + 'static,
+    E: Into<HttpError> + Send + 'static,
+{
+    // The work continues if the client disconnects, so it keeps the turn. It returns it with its result, so that results
+    // cannot pile up in front of a busy worker.
+    match blocking(move || (work(), turn)).await {
+        Ok((result, _turn)) => result.map_err(Into::into),
         Err(StorageError::Closed) => Err(stopping()),
         Err(error) => Err(error.into()),
+    }
+}
+
+impl From<turns::Refused> for HttpError {
+    fn from(refused: turns::Refused) -> Self {
+        Self::busy(refused.to_string())
     }
 }
 

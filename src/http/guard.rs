@@ -33,6 +33,8 @@ use crate::audit::AuditLog;
 use crate::config::{Auth, Config};
 use crate::documents::access::Permission;
 use crate::request_id;
+use crate::shares::connections::Seat;
+use crate::shares::{Claimant, Holder, Shares};
 
 /// docker recognises a registry by this header.
 const DOCKER_DISTRIBUTION_API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
@@ -107,6 +109,7 @@ pub(crate) struct Guard {
     origins: Origins,
     mirror: Mirror,
     metrics: RequestMetrics,
+    shares: Shares,
 }
 
 impl Guard {
@@ -130,6 +133,7 @@ impl Guard {
             origins: Origins::new(config),
             mirror,
             metrics,
+            shares: Shares::new(),
         }
     }
 
@@ -142,14 +146,19 @@ impl Guard {
         &self.access
     }
 
-    /// Checks a request and returns its actor. The handler finds the [`Route`], the [`Client`] and the [`Connection`] in
-    /// the request's extensions.
+    /// What the clients share.
+    pub(crate) fn shares(&self) -> &Shares {
+        &self.shares
+    }
+
+    /// Checks a request and returns its actor, and its client as the pools see it. The handler finds the [`Route`],
+    /// the [`Client`] and the [`Connection`] in the request's extensions.
     async fn admit(
         &self,
         request: &mut ServiceRequest,
         route: Result<Route, HttpError>,
         record: &mut Record,
-    ) -> Result<Arc<str>, HttpError> {
+    ) -> Result<(Arc<str>, Claimant), HttpError> {
         let connection = Connection::of(request, &self.trusted_proxies);
         let is_probe = route.as_ref().is_ok_and(|route| route.resource().is_probe());
         let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
@@ -199,6 +208,11 @@ impl Guard {
                 request.extensions_mut().insert(Needed { permission: needed, repository: route.repository().cloned() });
             }
         }
+        let holder = Holder::of(&actor, connection.address);
+        if !is_probe {
+            self.take_share(request, &holder, record).await?;
+        }
+        let turns = route.takes_turns(request.method()).then(|| self.shares.lists.clone());
         if let Route::Added(..) = route {
             // Their handlers only support GET. The body is removed from the response later.
             if request.method() == Method::HEAD {
@@ -207,7 +221,24 @@ impl Guard {
         }
         request.extensions_mut().insert(connection);
         request.extensions_mut().insert(route);
-        Ok(actor)
+        Ok((actor, Claimant { holder, turns }))
+    }
+
+    /// Counts the connection towards the client, and slows down a client whose records the audit log cannot keep up with.
+    async fn take_share(
+        &self,
+        request: &ServiceRequest,
+        holder: &Holder,
+        record: &mut Record,
+    ) -> Result<(), HttpError> {
+        if let Some(seat) = request.conn_data::<Seat>() {
+            let refusal = || HttpError::busy(format!("{holder} has too many requests in progress; try again later"));
+            record.uses(seat.begin(holder).ok_or_else(refusal)?);
+        }
+        if let Some(log) = self.audit.as_ref().filter(|log| log.is_behind_with(holder)) {
+            Box::pin(log.catch_up_with(holder)).await;
+        }
+        Ok(())
     }
 
     /// Identifies the client and checks that it may send this request. Returns the reason as well, if it needs one. The
@@ -423,7 +454,7 @@ pub(crate) async fn guard(
             return (Some(request.into_parts().0), answer);
         }
         match guard.admit(&mut request, route, &mut record).await {
-            Ok(actor) => actor::on_behalf_of(actor, handle(request, next)).await,
+            Ok((actor, claimant)) => actor::on_behalf_of(actor, claimant.scope(handle(request, next))).await,
             Err(error) => (Some(request.into_parts().0), error.error_response()),
         }
     };
@@ -448,7 +479,8 @@ pub(crate) async fn guard(
     if is_oci {
         headers.insert(DOCKER_DISTRIBUTION_API_VERSION, HeaderValue::from_static("registry/2.0"));
     }
-    if guard.readiness.is_stopping() {
+    if guard.readiness.is_stopping() || request.as_ref().and_then(HttpRequest::conn_data).is_some_and(Seat::must_close)
+    {
         answer.head_mut().set_connection_type(ConnectionType::Close);
     }
     if let Some(notes) = request.as_ref().and_then(|request| request.extensions_mut().remove::<HandlerNotes>()) {

@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::http::error::HttpError;
+use crate::shares::{Claimant, Holder, Tally};
 
 /// How long a request waits for memory that other requests hold.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Shares of up to this many bytes, such as those of ordinary manifests, do not wait behind large ones. A quarter of
-/// each budget is reserved for them, so that a few clients that send or read slowly do not block all others.
+/// each budget is reserved for them, so that a few clients that send or read slowly do not block all others. One
+/// client gets a quarter of that.
 const SMALL_MAX: usize = 128 << 10;
 
 /// A number of bytes from which [`Share`]s are taken. Cheap to clone; clones use the same budget.
@@ -22,18 +25,29 @@ pub(crate) struct Budget {
     small: Arc<Semaphore>,
     large: Arc<Semaphore>,
     large_max: usize,
+    /// What each client has of the reserve for small shares, and may have.
+    reserved: Arc<Mutex<Tally>>,
+    reserved_max: usize,
 }
 
 impl Budget {
     /// A budget of `max` bytes, all of them free.
     pub(crate) fn new(max: usize) -> Self {
         let large_max = max - max / 4;
-        Self { small: Arc::new(Semaphore::new(max / 4)), large: Arc::new(Semaphore::new(large_max)), large_max }
+        Self {
+            small: Arc::new(Semaphore::new(max / 4)),
+            large: Arc::new(Semaphore::new(large_max)),
+            large_max,
+            reserved: Arc::default(),
+            reserved_max: max / 16,
+        }
     }
 
-    /// An empty share.
+    /// An empty share, for the client of this task if it has one.
     pub(crate) fn share(&self) -> Share {
-        Share { small: Held::of(&self.small), large: Held::of(&self.large) }
+        let (reserved, reserved_max) = (self.reserved.clone(), self.reserved_max);
+        let holder = Claimant::current().map(|claimant| claimant.holder);
+        Share { small: Held::of(&self.small), large: Held::of(&self.large), holder, reserved, reserved_max }
     }
 
     /// Waits until `bytes` are free and takes them, but never more than the budget has for large shares.
@@ -58,6 +72,9 @@ impl Budget {
 pub(crate) struct Share {
     small: Held,
     large: Held,
+    holder: Option<Holder>,
+    reserved: Arc<Mutex<Tally>>,
+    reserved_max: usize,
 }
 
 /// The bytes that are held of one part of a budget.
@@ -98,11 +115,24 @@ impl Share {
     /// Takes `bytes` more. Returns false and takes nothing if the budget does not have them.
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         let is_small = self.small.bytes() + self.large.bytes() + bytes <= SMALL_MAX;
-        (is_small && self.small.grow(bytes)) || self.large.grow(bytes)
+        (is_small && self.grow_small(bytes)) || self.large.grow(bytes)
+    }
+
+    fn grow_small(&mut self, bytes: usize) -> bool {
+        let Some(holder) = &self.holder else { return self.small.grow(bytes) };
+        let mut reserved = self.reserved.lock();
+        let fits = reserved.of(holder) + bytes <= self.reserved_max && self.small.grow(bytes);
+        if fits && bytes > 0 {
+            reserved.add(holder, bytes);
+        }
+        fits
     }
 
     /// Returns all but `bytes` to the budget.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
+        if let Some(holder) = self.holder.as_ref().filter(|_| self.small.bytes() > bytes) {
+            self.reserved.lock().remove(holder, self.small.bytes() - bytes);
+        }
         self.small.shrink_to(bytes);
         self.large.shrink_to(bytes - self.small.bytes());
     }
@@ -122,6 +152,12 @@ impl Share {
             true => Ok(Bytes::from_owner(Kept(bytes, self))),
             false => Err(HttpError::busy("too many responses are waiting for slow clients; try again later")),
         }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.shrink_to(0);
     }
 }
 
@@ -153,6 +189,20 @@ mod tests {
         let mut small: Vec<_> = (0..9).map(|_| budget.share()).collect();
         let fit = small.iter_mut().map(|share| share.grow(SMALL_MAX)).filter(|fits| *fits).count();
         assert_eq!(fit, 8, "a quarter of the budget");
+    }
+
+    #[tokio::test]
+    async fn one_client_cannot_take_the_reserve_for_small_shares() {
+        let budget = Budget::new(4 * MIB);
+        let fill = async |name: &str| {
+            let shares =
+                async { (0..99).filter_map(|_| budget.share().hold(vec![0; SMALL_MAX]).ok()).collect::<Vec<_>>() };
+            Claimant { holder: Holder::Account(name.into()), turns: None }.scope(shares).await
+        };
+        let (first, second) = (fill("ci").await, fill("alice").await);
+        assert_eq!((first.len(), second.len()), (24 + 2, 2));
+        drop(first);
+        assert_eq!(fill("ci").await.len(), 24 + 2);
     }
 
     #[tokio::test]

@@ -34,6 +34,7 @@ use crate::access::{Client, Reason};
 use crate::audit::{AuditLog, AuditRecord};
 use crate::documents::access::ANONYMOUS;
 use crate::request_id;
+use crate::shares::connections::InUse;
 use crate::timestamp::{now, rfc3339};
 
 /// The beginning of a text that a client chose.
@@ -43,6 +44,9 @@ pub(super) fn shortened(text: &str) -> &str {
 
 /// The most bytes of a method, path or name that the audit log keeps. Otherwise, long ones could push out other records.
 const TEXT_MAX: usize = 512;
+
+/// The most tags of a refused transaction that the audit log keeps. It has changed none of them.
+const REFUSED_NAMES_MAX: usize = 10;
 
 /// The status of a request whose client disconnected before the response, as nginx logs it.
 const CLIENT_GONE: u16 = 499;
@@ -140,6 +144,7 @@ pub(super) struct Record {
     status: u16,
     body: Option<RequestBody>,
     sent: u64,
+    connection: Option<InUse>,
 }
 
 impl Record {
@@ -161,12 +166,18 @@ impl Record {
             status: CLIENT_GONE,
             body,
             sent: 0,
+            connection: None,
         }
     }
 
     /// Sets the route and the method.
     pub(super) fn goes_to(&mut self, route: &'static str, method: &'static str) {
         self.kind = Kind { route, method };
+    }
+
+    /// Keeps the connection from counting as idle until the response has been sent.
+    pub(super) fn uses(&mut self, connection: InUse) {
+        self.connection = Some(connection);
     }
 
     /// Makes this request part of the audit log.
@@ -185,6 +196,9 @@ impl Record {
     pub(super) fn answered(&mut self, status: u16, headers: &HeaderMap) {
         self.status = status;
         self.note(|audited| {
+            if (400..500).contains(&status) {
+                audited.also.truncate(REFUSED_NAMES_MAX);
+            }
             audited.digest = headers.get(DOCKER_CONTENT_DIGEST).cloned();
             audited.revision = headers.get(FLOTILLA_REVISION).cloned();
         });

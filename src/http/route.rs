@@ -18,6 +18,9 @@ const MANAGE: Needed = Some(Permission::Manage);
 const AUDIT: Needed = Some(Permission::Audit);
 const ADMIN: Needed = Some(Permission::Admin);
 
+/// The most tags of a request that the audit log keeps. No request can set as many.
+const AUDITED_TAGS_MAX: usize = 64;
+
 /// When a resource is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answers {
@@ -221,6 +224,12 @@ impl Route {
         }
     }
 
+    /// Whether the blocking work of a request takes turns with that of other clients. That holds for everything that reads,
+    /// and so for every new list or page, except for what a pull or a push needs.
+    pub(crate) fn takes_turns(&self, method: &Method) -> bool {
+        method.is_safe() && !matches!(self, Self::Base | Self::Manifest(..) | Self::Blob(..) | Self::Upload(..))
+    }
+
     /// The repository in the path, if any.
     pub(crate) fn repository(&self) -> Option<&RepositoryName> {
         match self {
@@ -249,7 +258,7 @@ impl Route {
         let Self::Manifest(_, reference) = self else { return Vec::new() };
         let added = form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| name == "tag");
         let all = std::iter::once(reference.clone()).chain(added.map(|(_, tag)| tag.into_owned()));
-        all.filter(|tag| tag.parse::<Tag>().is_ok()).collect()
+        all.filter(|tag| tag.parse::<Tag>().is_ok()).take(AUDITED_TAGS_MAX).collect()
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{HashSet, VecDeque};
 
 use flotilla_storage::Digest;
 
-/// Yields each digest that was added once, level by level. Indexes can be nested to any depth, and share their entries.
+/// Yields each digest that was added once, level by level. Stored indexes can be nested to any depth, and share their entries.
 #[derive(Debug, Default)]
 pub(crate) struct Descent {
     open: VecDeque<Digest>,

@@ -16,7 +16,7 @@ use super::extract::Reference;
 use super::manifest_document::ManifestDocument;
 use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
-use super::{blocked, condition, past};
+use super::{blocked, condition, nesting, past};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -146,6 +146,7 @@ pub(crate) async fn put(
 
     let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
     let subject = put.subject;
+    nesting::check(request, &put).await?;
     let warning = blocked::warning(oci, &digest, &put.manifests).await?;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
     let Restore { is_fetched, is_partial } = Restore::of(request)?.unwrap_or_default();

@@ -7,6 +7,7 @@ pub(crate) mod content;
 pub(crate) mod extract;
 pub(crate) mod manifest_document;
 pub(crate) mod manifests;
+mod nesting;
 pub(crate) mod past;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod properties;

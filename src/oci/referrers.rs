@@ -13,10 +13,11 @@ use super::Oci;
 use super::extract::encoded;
 use super::manifest_document::OCI_INDEX;
 use crate::http::FLOTILLA_REVISION;
-use crate::http::error::{HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_in_turn};
 use crate::http::request::{query, query_all};
 use crate::http::view::Repository;
 use crate::http::{checked, decimal};
+use crate::shares;
 
 const OCI_FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters-applied");
 
@@ -46,8 +47,10 @@ pub(crate) async fn list(
     let freshness = oci.catch_up().await?;
     let revision = oci.consensus.applied_index();
     let (read, wanted) = (repository.clone(), types.clone());
+    // First, or the waiting requests of one client would hold all the memory.
+    let turn = shares::turn().await?;
     let memory = oci.documents.wait(PAGE_MEMORY).await?;
-    let page = blocking_http(move || {
+    let page = blocking_in_turn(turn, move || {
         // The lookup continues if the client disconnects, and holds its memory until it ends.
         let _memory = memory;
         Page::read(&read, &subject, after, &wanted)

@@ -8,7 +8,7 @@ mod forward;
 
 use actix_web::http::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue, LOCATION, RANGE};
 use actix_web::http::{Method, StatusCode};
-use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, web};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
 use flotilla_raft::RepositoryName;
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
@@ -16,10 +16,10 @@ use uuid::Uuid;
 use super::DOCKER_CONTENT_DIGEST;
 use crate::blobs::BodyError;
 use crate::http::FLOTILLA_REVISION;
-use crate::http::connection::Connection;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::{header, query, query_all};
 use crate::http::{checked, decimal};
+use crate::shares::Claimant;
 use crate::uploads::{OneRequest, Session, Turn, UploadError, Uploads, upload_id};
 use content_range::ChunkRange;
 use forward::Forwarded;
@@ -54,13 +54,13 @@ pub(crate) async fn start(
         ));
     }
     uploads.blobs().require_room().await?;
-    let address = request.extensions().get::<Connection>().map(|connection| connection.address);
-    let address = address.ok_or_else(HttpError::internal)?;
-    let session = uploads.open_session(&repository, address).map_err(|error| refuse(error, None))?;
+    let uploader = Claimant::current().ok_or_else(HttpError::internal)?.holder;
+    let session = uploads.open_session(&repository, uploader).map_err(|error| refuse(error, None))?;
     let Some(digest) = digest else { return Ok(progress(StatusCode::ACCEPTED, &session)) };
     let session = OneRequest(session);
     let uploaded = async {
         let mut turn = session.0.turn().await?;
+        turn.check_room(content_length(request).unwrap_or(0), Some(digest)).await?;
         turn.append(payload.into_inner(), None).await?;
         turn.finish(digest).await
     };
@@ -137,7 +137,7 @@ async fn patch(
     session: &std::sync::Arc<Session>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let appended = async { appended(request, session, payload).await?.commit().await };
+    let appended = async { appended(request, session, None, payload).await?.commit().await };
     appended.await.map_err(|error| refuse(error, Some(session)))?;
     Ok(progress(StatusCode::ACCEPTED, session))
 }
@@ -148,7 +148,7 @@ async fn put(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let digest = closing_digest(request)?;
-    let finished = async { appended(request, session, payload).await?.finish(digest).await };
+    let finished = async { appended(request, session, Some(digest), payload).await?.finish(digest).await };
     match finished.await {
         Ok(finished) => Ok(created(session.repository(), &digest, finished.revision)),
         // Usually a retry by a client that did not wait for its response. The first request is still in progress, or
@@ -161,17 +161,27 @@ async fn put(
     }
 }
 
-/// Appends the request's body to the session, if it begins at the session's offset.
+/// Appends the request's body to the session, if it begins at the session's offset and can fit. A closing request has a
+/// digest.
 async fn appended(
     request: &HttpRequest,
     session: &std::sync::Arc<Session>,
+    digest: Option<Digest>,
     payload: web::Payload,
 ) -> Result<Turn, UploadError> {
     let mut turn = session.turn().await?;
-    // A repeated closing request has the `Content-Range` of the first attempt.
-    let length = if turn.is_sealed() { None } else { chunk_length(request, turn.offset())? };
+    // A repeated closing request sends bytes that are already durable here.
+    if turn.is_sealed() {
+        return Ok(turn);
+    }
+    let length = chunk_length(request, turn.offset())?;
+    turn.check_room(length.or_else(|| content_length(request)).unwrap_or(0), digest).await?;
     turn.append(payload.into_inner(), length).await?;
     Ok(turn)
+}
+
+fn content_length(request: &HttpRequest) -> Option<u64> {
+    header(request, CONTENT_LENGTH)?.parse().ok()
 }
 
 /// The length that the body must have, if there is a `Content-Range`.
@@ -181,7 +191,7 @@ fn chunk_length(request: &HttpRequest, offset: u64) -> Result<Option<u64>, Uploa
     }
     let range = header(request, CONTENT_RANGE).and_then(ChunkRange::parse);
     let range = range.filter(|range| range.first() == offset).ok_or(UploadError::OutOfOrder { offset })?;
-    match header(request, CONTENT_LENGTH).and_then(|length| length.parse::<u64>().ok()) {
+    match content_length(request) {
         // Checked before the body is read.
         Some(length) if length != range.length() => Err(UploadError::WrongLength),
         _ => Ok(Some(range.length())),
@@ -273,12 +283,14 @@ fn refuse(error: UploadError, session: Option<&std::sync::Arc<Session>>) -> Http
             headers.fold(error, |error, (name, value)| error.header(name, value))
         }
         UploadError::WrongLength => HttpError::bad_request(Code::SizeInvalid, message),
-        UploadError::TooLarge { limit } => HttpError::too_large(limit),
+        UploadError::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, Code::SizeInvalid, message),
         UploadError::Body(BodyError::Stalled) => HttpError::stalled(),
         UploadError::Body(BodyError::Broken) => HttpError::cut_short(),
         UploadError::DigestMismatch { .. } => HttpError::bad_request(Code::DigestInvalid, message),
         UploadError::TooMany => HttpError::busy(message),
-        UploadError::NoQuorum | UploadError::OutcomeUnknown => HttpError::unavailable(message),
+        UploadError::NoQuorum | UploadError::OutcomeUnknown | UploadError::NoRoom { .. } => {
+            HttpError::unavailable(message)
+        }
         UploadError::Refused(refusal) => refusal.into(),
         UploadError::Storage(error) => error.into(),
     }

@@ -66,6 +66,8 @@ kinds! {
     UpstreamLimiting = "upstream_limiting",
     /// In the last ten minutes, logins failed for a reason that an operator can fix.
     LoginsRefused = "logins_refused",
+    /// In the last ten minutes, one client has filled something that all share, and had to give way.
+    ClientOverShare = "client_over_share",
     /// The last token of a robot has expired, or expires within a week.
     RobotExpiring = "robot_expiring",
     /// A certificate has expired, or expires within a week.

@@ -1,7 +1,7 @@
 //! Upload sessions: bytes that arrive from clients and become blobs. `oci::uploads` handles the HTTP requests.
 
-mod crowding;
 mod finish;
+mod room;
 mod session;
 mod sessions;
 pub(crate) mod upload_id;

@@ -18,10 +18,11 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::Uploads;
-use super::crowding::{OpenUpload, Uploader};
 use crate::blobs::{Blobs, BodyError, Fanout, Pieces, StagingWriter};
 use crate::blocking::blocking;
 use crate::http::memory::{Budget, Share};
+use crate::shares::Holder;
+use crate::shares::crowding::Holding;
 
 /// How long a request waits for the previous one, which may not have noticed yet that its connection broke.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,10 +46,18 @@ pub(crate) enum UploadError {
     #[error("the length of the body does not match its Content-Range")]
     WrongLength,
     /// The blob would exceed the size limit.
-    #[error("a blob may have at most {limit} bytes")]
+    #[error("a blob may have at most {limit} bytes; an administrator can raise `max_blob_size`")]
     TooLarge {
         /// The limit in bytes.
         limit: u64,
+    },
+    /// The announced bytes do not fit on this node.
+    #[error("this node has no room for {length} more bytes within {limit}; pulls still work")]
+    NoRoom {
+        /// The announced size in bytes.
+        length: u64,
+        /// What limits the room.
+        limit: &'static str,
     },
     /// The body did not arrive completely.
     #[error(transparent)]
@@ -83,7 +92,7 @@ pub(crate) struct Session {
     repository: RepositoryName,
     /// The client that opened it.
     actor: Arc<str>,
-    uploader: Uploader,
+    uploader: Holder,
     memory: Budget,
     content: Arc<tokio::sync::Mutex<SessionContent>>,
     offset: AtomicU64,
@@ -152,7 +161,7 @@ impl Session {
         uploads: Uploads,
         id: Uuid,
         repository: RepositoryName,
-        uploader: Uploader,
+        uploader: Holder,
         memory: Budget,
     ) -> Self {
         let held = Held { bytes: Vec::new(), share: memory.share() };
@@ -182,7 +191,7 @@ impl Session {
     }
 
     /// The client that it counts towards.
-    pub(super) fn uploader(&self) -> &Uploader {
+    pub(super) fn uploader(&self) -> &Holder {
         &self.uploader
     }
 
@@ -228,11 +237,16 @@ impl Session {
 
     /// Cancels the session. A request in progress reads its body to the end, and then fails with `Unknown`.
     pub(crate) fn cancel(&self) {
-        self.cancelled.store(true, Ordering::Release);
+        self.fail_request();
         self.uploads.close_session(self.id);
         if let Ok(mut content) = self.content.try_lock() {
             *content = SessionContent::Gone;
         }
+    }
+
+    /// Makes the request that is using the session fail with `Unknown`, once it has read its body.
+    pub(super) fn fail_request(&self) {
+        self.cancelled.store(true, Ordering::Release);
     }
 
     /// Ends the session unless a request is using it. Returns its bytes; dropping them may block.
@@ -247,13 +261,8 @@ impl Session {
     }
 
     /// What decides whether it must make room for another session.
-    pub(super) fn as_open_upload(&self) -> OpenUpload<'_> {
-        OpenUpload {
-            uploader: &self.uploader,
-            repository: &self.repository,
-            idle: (!self.is_busy()).then(|| self.idle()),
-            is_empty: self.offset() == 0,
-        }
+    pub(super) fn as_holding(&self) -> Holding<'_> {
+        Holding { holder: &self.uploader, idle: (!self.is_busy()).then(|| self.idle()), is_empty: self.offset() == 0 }
     }
 
     /// # Errors
@@ -301,10 +310,6 @@ impl Turn {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin,
     {
-        // A repeated closing request sends bytes that are already durable here.
-        if self.is_sealed() {
-            return Ok(());
-        }
         let result = self.receive(body, length).await;
         self.session.touch();
         if let Err(error) = &result {
@@ -322,9 +327,6 @@ impl Turn {
         let (limit, start) = (config.max_blob_size.as_u64(), self.offset());
         let mut pieces = Pieces::new(body, config.body_timeout);
         let mut came = 0;
-        if length.is_some_and(|length| start.saturating_add(length) > limit) {
-            return Err(UploadError::TooLarge { limit });
-        }
         while let Some(piece) = pieces.next().await {
             let piece = piece?;
             came += piece.len() as u64;

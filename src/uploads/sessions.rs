@@ -2,7 +2,6 @@
 //! when they expire or their room is needed.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,10 +12,11 @@ use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use uuid::Uuid;
 
-use super::crowding::{self, PAUSE_MAX, Uploader};
 use super::session::{Session, SessionContent, UploadError};
 use super::{Uploads, upload_id};
 use crate::http::memory::Budget;
+use crate::shares::crowding::{self, PAUSE_MAX};
+use crate::shares::{Holder, Pool, Shortage};
 
 /// The most memory for all sessions together, in bytes. Beyond that, bytes are written to files at once.
 const MEMORY_MAX: usize = 16 * 1024 * 1024;
@@ -30,11 +30,17 @@ pub(super) struct Sessions {
     memory: Budget,
     /// Whether bytes were refused for lack of space since the last sweep.
     was_disk_full: AtomicBool,
+    shortage: Shortage,
 }
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { table: Mutex::default(), memory: Budget::new(MEMORY_MAX), was_disk_full: AtomicBool::default() }
+        Self {
+            table: Mutex::default(),
+            memory: Budget::new(MEMORY_MAX),
+            was_disk_full: AtomicBool::default(),
+            shortage: Shortage::of(Pool::Uploads),
+        }
     }
 }
 
@@ -71,25 +77,31 @@ impl Uploads {
         self.sessions.table.lock().len()
     }
 
-    /// Opens an upload session for the current actor, which connects from `address`. If there are too many, ends an idle
-    /// one of the client that has the most.
+    /// The clients that have lately had too many sessions.
+    pub(crate) fn shortage(&self) -> &Shortage {
+        &self.sessions.shortage
+    }
+
+    /// Opens an upload session for the current actor. If there are too many, ends one of the client that has the most.
     ///
     /// # Errors
     /// Too many sessions are open, and none can be ended.
     pub(crate) fn open_session(
         &self,
         repository: &RepositoryName,
-        address: IpAddr,
+        uploader: Holder,
     ) -> Result<Arc<Session>, UploadError> {
-        let actor = actor::current();
-        let uploader = if actor.is_empty() { Uploader::Address(address) } else { Uploader::Account(actor) };
         let mut table = self.sessions.table.lock();
         if table.len() >= self.blobs.config().max_uploads {
-            let open: Vec<_> = table.values().map(|session| session.as_open_upload()).collect();
-            let displaced = crowding::displaced(&open, &uploader, repository);
-            let displaced = displaced.and_then(|position| table.values().nth(position)).cloned();
-            if !displaced.is_some_and(|session| end(&mut table, &session)) {
-                return Err(UploadError::TooMany);
+            let sessions: Vec<_> = table.values().collect();
+            let open: Vec<_> = sessions.iter().map(|session| session.as_holding()).collect();
+            // Clients may share an account or an address, but rarely a repository as well.
+            let is_other_push = |position: usize| sessions[position].repository() != repository;
+            let position = crowding::displaced(&open, &uploader, is_other_push, self.shortage());
+            let displaced = Arc::clone(sessions[position.ok_or(UploadError::TooMany)?]);
+            if !end(&mut table, &displaced) {
+                displaced.fail_request();
+                table.remove(&displaced.id());
             }
         }
         let id = upload_id::new(self.blobs.consensus().node_id());
@@ -110,11 +122,14 @@ impl Uploads {
         if with_files.len() < limit {
             return;
         }
-        let open: Vec<_> = with_files.iter().map(|session| session.as_open_upload()).collect();
-        if let Some(session) =
-            crowding::surplus(&open, open.len() / 2 >= limit).and_then(|position| with_files.get(position))
+        let open: Vec<_> = with_files.iter().map(|session| session.as_holding()).collect();
+        // A push that is under way only loses its file if that is urgent.
+        let is_urgent = open.len() / 2 >= limit;
+        for position in
+            crowding::surplus(&open, 1, |upload, is_large| is_urgent || (is_large && upload.idle >= Some(PAUSE_MAX)))
         {
-            end(&mut table, session);
+            self.shortage().note(open[position].holder);
+            end(&mut table, &with_files[position]);
         }
     }
 
@@ -160,7 +175,7 @@ impl Uploads {
 
     /// Takes note if bytes did not fit on the disk. They are discarded, so the disk does not look full afterwards.
     pub(super) fn note_failure(&self, error: &UploadError) {
-        if matches!(error, UploadError::Storage(StorageError::Full { .. })) {
+        if matches!(error, UploadError::Storage(StorageError::Full { .. }) | UploadError::NoRoom { .. }) {
             self.sessions.was_disk_full.store(true, Ordering::Relaxed);
         }
     }
@@ -185,7 +200,7 @@ impl Uploads {
 
     /// The idle sessions with a file, of the client that has the most bytes in such sessions.
     fn largest_idle_files(&self) -> Vec<Arc<Session>> {
-        let mut by_uploader = HashMap::<Uploader, Vec<_>>::new();
+        let mut by_uploader = HashMap::<Holder, Vec<_>>::new();
         for session in self.sessions.table.lock().values().filter(|session| session.has_idle_file()) {
             by_uploader.entry(session.uploader().clone()).or_default().push(Arc::clone(session));
         }

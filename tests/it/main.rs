@@ -29,6 +29,7 @@ mod documents;
 mod drill;
 mod errors;
 mod failover;
+mod fairness;
 mod fixture;
 mod full_disk;
 mod garbage;

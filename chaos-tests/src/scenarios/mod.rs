@@ -11,6 +11,7 @@ mod come_and_go;
 mod crash;
 pub mod damage;
 mod drill;
+pub mod fairness;
 mod full_disk;
 mod garbage;
 mod haproxy;

@@ -6,7 +6,7 @@ use super::Registry;
 use crate::answer::Refusal;
 use crate::level;
 use crate::names::RepositoryName;
-use crate::records::{RepositoryRecord, RepositorySize, TotalSize};
+use crate::records::{LinkRecord, RepositoryRecord, RepositorySize, TotalSize};
 use crate::rules::{Quota, Rules};
 use crate::state_machine::{all_measured, exceeded, keys, used};
 
@@ -89,6 +89,19 @@ impl Registry {
         size: u64,
     ) -> Result<bool, StorageError> {
         Ok(exceeded(rules, repository, size, true, |key| self.row(key), |key| self.row(key))?.is_none())
+    }
+
+    /// Whether a repository holds a blob of this size in bytes, or a larger one. Walks its blobs.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn has_blob_of_at_least(&self, repository: &RepositoryName, size: u64) -> Result<bool, StorageError> {
+        let mut is_found = false;
+        self.each_row(&keys::links(repository), |key, value| {
+            is_found = is_found || self.scanned::<LinkRecord>(key, value)?.is_some_and(|link| link.size >= size);
+            Ok(())
+        })?;
+        Ok(is_found)
     }
 
     /// The size of what a quota covers, in bytes. `repository` is one of these.
