@@ -76,7 +76,7 @@ pub fn with_open_files(folder: &Path, files: usize) -> Result<PathBuf> {
     Ok(script)
 }
 
-/// Runs each flood against the leader for this many seconds.
+/// Runs each flood against one of three nodes for this many seconds.
 ///
 /// # Errors
 /// A request of the other client or a probe failed, the p99 is a second or more, or no problem names the robot.
@@ -88,7 +88,7 @@ pub async fn fairness(seconds: u64) -> Result<()> {
 }
 
 async fn flood_each(cluster: &Cluster, duration: Duration) -> Result<()> {
-    let url = cluster.leader().await?.url.clone();
+    let url = cluster.node(0).url.clone();
     let (other, robot) = prepare(cluster, &url).await?;
     let image = Image::random(&mut rand::rng(), &[100_000]);
     let pushed = other.connect().push("team/first", "v1", &image, Way::Put).await?;
