@@ -73,11 +73,12 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
         let message = format!("repository: a pattern must have 1 to {PATTERN_MAX} bytes");
         return Err(HttpError::bad_request(Code::Unsupported, message));
     }
+    // Before the pattern is compiled, so that refusals are cheap.
+    let claimant = Claimant::current().ok_or_else(HttpError::internal)?;
+    let share = node.guard.shares().watchers.take(&claimant.holder).ok_or_else(too_many)?;
     let wanted = RepositoryFilter::parse(pattern)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let wait = query(&request, "wait").map(|text| seconds(&text)).transpose()?;
-    let claimant = Claimant::current().ok_or_else(HttpError::internal)?;
-    let share = node.guard.shares().watchers.take(&claimant.holder).ok_or_else(too_many)?;
     // Join the feed before reading the state. Then every change is in the state or in the feed.
     let subscription = node.feed.subscribe(wanted);
     let since = header(&request, LAST_EVENT_ID).map(Into::into).or_else(|| query(&request, "since"));

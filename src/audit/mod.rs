@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use crate::config::AuditConfig;
 use crate::shares::{Holder, Pool, Shortage, Tally};
 use crate::timestamp::{now, rfc3339};
-use pruning::{CURRENT, FILES, files};
+use pruning::{CURRENT, FILES, Pruner, files};
 use record::Lines;
 pub(crate) use record::{AuditRecord, abbreviated};
 pub(crate) use search::{Action, AuditFilter, FOUND_MAX, SearchError, newest};
@@ -243,6 +243,7 @@ struct AuditWriter {
     /// The thread that deletes old files, and whether a file was begun since it started.
     pruning: Option<JoinHandle<()>>,
     must_prune: bool,
+    pruner: Arc<Mutex<Pruner>>,
 }
 
 fn open(dir: &Path) -> std::io::Result<File> {
@@ -268,6 +269,7 @@ impl AuditWriter {
             shortage: Shortage::of(Pool::AuditLog),
             pruning: None,
             must_prune: false,
+            pruner: Arc::default(),
         };
         if let Err(error) = writer.reopen() {
             writer.fail(&error);
@@ -401,8 +403,9 @@ impl AuditWriter {
             return;
         }
         let (dir, config, shortage) = (self.shared().dir.clone(), self.config.clone(), self.shortage.clone());
+        let pruner = self.pruner.clone();
         let prune = move || {
-            if let Err(error) = pruning::prune(&dir, &config, &shortage) {
+            if let Err(error) = pruner.lock().prune(&dir, &config, &shortage) {
                 tracing::warn!(%error, dir = %dir.display(), "cannot delete old audit files");
             }
         };

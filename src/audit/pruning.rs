@@ -1,9 +1,10 @@
 //! Keeps the files of a log within their size and age.
 //!
-//! The oldest file is deleted first. But if one client has filled it, the records of the others are kept in files of their
-//! own, which may take half of the space. So a loop of one client only pushes out its own records.
+//! If one client has more than a quarter of the log, it loses its oldest records, and the others keep theirs. So a loop only
+//! pushes out its own records. Otherwise, the oldest file is deleted.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
@@ -22,7 +23,7 @@ pub(super) const CURRENT: &str = "audit.jsonl";
 /// The number of files that share the maximum size.
 pub(super) const FILES: u64 = 10;
 
-/// How the names of files begin that have the records of other clients from deleted files.
+/// How the names of files begin from which the records of a client were removed.
 const KEPT: &str = "kept-";
 
 /// All files with the time of their last change, the oldest first.
@@ -39,43 +40,66 @@ pub(super) fn files(dir: &Path) -> io::Result<Vec<(SystemTime, PathBuf)>> {
     Ok(files)
 }
 
-/// Deletes what is too old or too much, and reports the clients whose records were deleted first. Blocks.
-pub(super) fn prune(dir: &Path, config: &AuditConfig, shortage: &Shortage) -> io::Result<()> {
-    for (modified, path) in files(dir)? {
-        if modified.elapsed().is_ok_and(|age| age > config.max_age) && !begins_with(&path, CURRENT) {
-            fs::remove_file(path)?;
+/// Deletes old records of one log.
+#[derive(Default)]
+pub(super) struct Pruner {
+    /// The bytes that the larger clients have in each finished file, so that it is only read once.
+    written: HashMap<PathBuf, Vec<(Holder, usize)>>,
+}
+
+impl Pruner {
+    /// Deletes what is too old or too much, and reports the clients whose records were deleted first. Blocks.
+    pub(super) fn prune(&mut self, dir: &Path, config: &AuditConfig, shortage: &Shortage) -> io::Result<()> {
+        for (modified, path) in files(dir)? {
+            if modified.elapsed().is_ok_and(|age| age > config.max_age) && !begins_with(&path, CURRENT) {
+                fs::remove_file(path)?;
+            }
         }
-    }
-    let (max_size, mut is_even) = (config.max_size.as_u64(), false);
-    // A round deletes a file, and only one that is not kept can add another.
-    for _ in 0..2 * files(dir)?.len() {
-        let mut all = files(dir)?;
-        if all.iter().map(|(_, path)| size(path)).sum::<u64>() <= max_size {
-            break;
-        }
-        all.retain(|(_, path)| !begins_with(path, CURRENT));
-        let (kept, whole): (Vec<_>, Vec<_>) = all.iter().partition(|(_, path)| begins_with(path, KEPT));
-        let has_room = kept.iter().map(|(_, path)| size(path)).sum::<u64>() <= max_size / 2;
-        if let Some((modified, path)) = whole.first().filter(|_| has_room && !is_even) {
-            let target = kept_file(dir, kept.last().map(|(_, path)| path.as_path()), *modified, max_size / FILES);
-            match keep_others(path, &target, *modified) {
-                Ok(Some(holder)) => {
-                    shortage.note(&holder);
-                    fs::remove_file(path)?;
-                    continue;
-                }
-                Ok(None) => {}
-                Err(error) => {
-                    tracing::warn!(%error, file = %path.display(), "cannot keep records of an old audit file")
+        self.written.retain(|path, _| path.exists());
+        let max_size = config.max_size.as_u64();
+        // Each round removes a file, or at least a hundredth of one.
+        loop {
+            let mut all = files(dir)?;
+            if all.iter().map(|(_, path)| size(path)).sum::<u64>() <= max_size {
+                return Ok(());
+            }
+            all.retain(|(_, path)| !begins_with(path, CURRENT));
+            let Some((_, oldest)) = all.first() else { return Ok(()) };
+            match self.remove_from_largest(&all, max_size / FILES) {
+                Ok(Some(holder)) => shortage.note(&holder),
+                other => {
+                    if let Err(error) = other {
+                        tracing::warn!(%error, dir = %dir.display(), "cannot keep the audit records of smaller clients");
+                    }
+                    fs::remove_file(oldest)?;
                 }
             }
-            is_even = true;
         }
-        let Some((_, oldest)) = all.first() else { break };
-        fs::remove_file(oldest)?;
-        is_even &= begins_with(oldest, KEPT);
     }
-    Ok(())
+
+    /// If a client has more than a quarter of these files, removes its records from the oldest one, and returns it.
+    fn remove_from_largest(&mut self, all: &[(SystemTime, PathBuf)], file_max: u64) -> io::Result<Option<Holder>> {
+        let (mut tally, mut total) = (Tally::default(), 0);
+        for (_, path) in all {
+            if !self.written.contains_key(path) {
+                self.written.insert(path.clone(), larger_clients(path)?);
+            }
+            self.written[path].iter().for_each(|(holder, bytes)| tally.add(holder, *bytes));
+            total += size(path);
+        }
+        let Some(largest) = tally.largest().filter(|holder| tally.of(holder) as u64 > total / 4) else {
+            return Ok(None);
+        };
+        let has_records = |path: &PathBuf| self.written[path].iter().any(|(holder, _)| holder == largest);
+        let Some(position) = all.iter().position(|(_, path)| has_records(path)) else { return Ok(None) };
+        let (modified, path) = &all[position];
+        let before = position.checked_sub(1).map(|position| all[position].1.as_path());
+        let target = kept_file(path, before, *modified, file_max);
+        self.written.remove(path);
+        self.written.remove(&target);
+        keep_others(path, &target, largest, *modified)?;
+        Ok(Some(largest.clone()))
+    }
 }
 
 fn size(path: &Path) -> u64 {
@@ -86,29 +110,39 @@ fn begins_with(path: &Path, start: &str) -> bool {
     path.file_name().and_then(OsStr::to_str).is_some_and(|name| name.starts_with(start))
 }
 
-/// The file for kept records of this time. It covers at most a day, like the others, because it expires as a whole.
-fn kept_file(dir: &Path, newest: Option<&Path>, time: SystemTime, size_max: u64) -> PathBuf {
+/// The file for what is left of the one at `path`. That is the one before it if possible, so that a flood does not leave
+/// countless small files. It covers at most a day, like the others, because it expires as a whole.
+fn kept_file(path: &Path, before: Option<&Path>, time: SystemTime, size_max: u64) -> PathBuf {
     let time = rfc3339(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64).replace(':', "-");
     let day = format!("{KEPT}{}", time.split('T').next().unwrap_or_default());
-    let newest = newest.filter(|path| begins_with(path, &day) && size(path) < size_max);
-    newest.map_or_else(|| dir.join(format!("{KEPT}{time}.jsonl")), Path::to_owned)
+    let before = before.filter(|before| begins_with(before, &day) && size(before) < size_max);
+    let new = || path.with_file_name(format!("{KEPT}{time}-{:.8}.jsonl", uuid::Uuid::new_v4().to_string()));
+    before.map_or_else(new, Path::to_owned)
 }
 
-/// If a client wrote more than a quarter of a file, appends the records of the smaller ones to `target`. Returns the
-/// largest client in that case.
-fn keep_others(path: &Path, target: &Path, modified: SystemTime) -> io::Result<Option<Holder>> {
-    let lines = || File::open(path).map(|file| BufReader::new(file).split(b'\n'));
-    let mut written = Tally::default();
-    for line in lines()? {
+fn lines(path: &Path) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+    Ok(BufReader::new(File::open(path)?).split(b'\n'))
+}
+
+/// The clients that have more than a hundredth of a file, with their bytes.
+fn larger_clients(path: &Path) -> io::Result<Vec<(Holder, usize)>> {
+    let mut written = HashMap::<Holder, usize>::new();
+    for line in lines(path)? {
         let line = line?;
-        holder(&line).iter().for_each(|holder| written.add(holder, line.len()));
+        if let Some(holder) = holder(&line) {
+            *written.entry(holder).or_default() += line.len();
+        }
     }
-    let has_filled = |holder: &Holder| written.of(holder) > written.total() / 4;
-    let Some(largest) = written.largest().filter(|holder| has_filled(holder)) else { return Ok(None) };
+    let least = size(path) / 100;
+    Ok(written.into_iter().filter(|(_, bytes)| *bytes as u64 > least).collect())
+}
+
+/// Appends the records of all clients but one to `target`, and deletes the file.
+fn keep_others(path: &Path, target: &Path, largest: &Holder, modified: SystemTime) -> io::Result<()> {
     let mut kept = BufWriter::new(OpenOptions::new().create(true).append(true).open(target)?);
-    for line in lines()? {
+    for line in lines(path)? {
         let line = line?;
-        if !line.is_empty() && !holder(&line).is_some_and(|holder| has_filled(&holder)) {
+        if !line.is_empty() && holder(&line).as_ref() != Some(largest) {
             kept.write_all(&line)?;
             kept.write_all(b"\n")?;
         }
@@ -120,7 +154,7 @@ fn keep_others(path: &Path, target: &Path, modified: SystemTime) -> io::Result<O
     if kept.metadata()?.len() == 0 {
         fs::remove_file(target)?;
     }
-    Ok(Some(largest.clone()))
+    fs::remove_file(path)
 }
 
 /// The client of a record; `None` for one that reports a gap, or an incomplete line.
@@ -157,6 +191,7 @@ mod tests {
     fn left(who: impl Fn(u64, u64) -> String) -> (String, Vec<String>) {
         let (folder, shortage) = (tempfile::tempdir().expect("a folder"), Shortage::of(Pool::AuditLog));
         let config = AuditConfig { stdout: false, max_size: ByteSize::b(MAX_SIZE), max_age: Duration::from_secs(3600) };
+        let mut pruner = Pruner::default();
         let began = SystemTime::now() - Duration::from_secs(60);
         for number in 0..50 {
             let mut file = File::create(folder.path().join(format!("audit-{number}.jsonl"))).expect("created");
@@ -167,7 +202,7 @@ mod tests {
                 writeln!(file, "{record}").expect("written");
             }
             file.set_modified(began + Duration::from_secs(number)).expect("dated");
-            prune(folder.path(), &config, &shortage).expect("pruned");
+            pruner.prune(folder.path(), &config, &shortage).expect("pruned");
         }
         let files = files(folder.path()).expect("listed");
         let text: String = files.iter().map(|(_, path)| fs::read_to_string(path).expect("read")).collect();
@@ -183,10 +218,16 @@ mod tests {
     }
 
     #[test]
-    fn the_busiest_client_keeps_about_half_of_the_space() {
-        let (text, _) = left(|_, line| if line < 10 { format!("user:u{line}") } else { "robot:ci".into() });
-        let whole_files = text.matches("robot:ci").count() / 10;
-        assert!(whole_files >= 5 && !text.contains("\"file\":0}"), "{whole_files} files");
+    fn records_from_before_a_loop_are_kept() {
+        let (text, problems) = left(|file, _| if file < 3 { "user:alice" } else { "robot:ci" }.into());
+        assert_eq!(text.matches("user:alice").count(), 60);
+        assert_eq!(problems, ["robot:ci (audit log)"]);
+    }
+
+    #[test]
+    fn a_loop_shares_a_full_log_with_the_client_that_had_filled_it() {
+        let (text, _) = left(|file, _| if file < 20 { "user:alice" } else { "robot:ci" }.into());
+        assert!(["user:alice", "robot:ci"].iter().all(|who| text.matches(who).count() >= 100), "{text}");
     }
 
     #[test]

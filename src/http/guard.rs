@@ -441,6 +441,7 @@ pub(crate) async fn guard(
     // Requests that are refused because the node is stopping must not delay the stop.
     let is_awaited = !is_stopping || route.as_ref().is_ok_and(finishes_upload);
     let in_flight = is_awaited.then(|| Rc::new(guard.readiness.request()));
+    request.conn_data::<Seat>().iter().for_each(|seat| seat.set_asking(true));
     let id = request_id::of(&request);
     let body = RequestBody::of(&mut request, in_flight.clone());
     let mut record = Record::begin(guard.metrics.clone(), &request, body, id.clone());
@@ -479,8 +480,9 @@ pub(crate) async fn guard(
     if is_oci {
         headers.insert(DOCKER_DISTRIBUTION_API_VERSION, HeaderValue::from_static("registry/2.0"));
     }
-    if guard.readiness.is_stopping() || request.as_ref().and_then(HttpRequest::conn_data).is_some_and(Seat::must_close)
-    {
+    let seat = request.as_ref().and_then(HttpRequest::conn_data::<Seat>);
+    seat.iter().for_each(|seat| seat.set_asking(false));
+    if guard.readiness.is_stopping() || seat.is_some_and(Seat::must_close) {
         answer.head_mut().set_connection_type(ConnectionType::Close);
     }
     if let Some(notes) = request.as_ref().and_then(|request| request.extensions_mut().remove::<HandlerNotes>()) {

@@ -31,6 +31,9 @@ const CHECKED_EVERY: Duration = Duration::from_millis(100);
 /// A connection that was opened or used more recently than this is probably about to carry a request.
 const IDLE_MIN: Duration = Duration::from_millis(250);
 
+/// For this long, a connection is not idle if the node has not got round to its request, or to the login in it.
+const UNSERVED_MAX: Duration = Duration::from_secs(10);
+
 /// The open connections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Connections(Arc<ConnectionPool>);
@@ -63,6 +66,8 @@ struct Usage {
     holder: Holder,
     requests: usize,
     used: Instant,
+    /// Whether a request has arrived and has no response yet.
+    is_asking: bool,
 }
 
 /// The place of one connection in the pool, until this is dropped.
@@ -111,8 +116,10 @@ impl Connections {
         let holder = Holder::Address(socket.peer.ip().to_canonical());
         let mut table = self.0.table.lock();
         table.tally.add(&holder, 1);
-        let state =
-            Arc::new(SeatState { socket, usage: Mutex::new(Usage { holder, requests: 0, used: Instant::now() }) });
+        let state = Arc::new(SeatState {
+            socket,
+            usage: Mutex::new(Usage { holder, requests: 0, used: Instant::now(), is_asking: false }),
+        });
         let number = table.next;
         table.next += 1;
         table.seats.insert(number, state.clone());
@@ -124,19 +131,22 @@ impl Connections {
     pub(crate) fn start(&self, tasks: &Tasks) {
         tasks.every("surplus connections", CHECKED_EVERY, self, |connections| async move {
             if connections.0.is_crowded() {
-                let close = move || connections.surplus(Instant::now()).into_iter().for_each(WeakSocket::shut_down);
+                let close =
+                    move || connections.surplus(Instant::now()).iter().for_each(|(seat, seen)| seat.close(seen));
                 blocking(close).await?;
             }
             Ok::<_, StorageError>(())
         });
     }
 
-    /// The connections to close.
-    fn surplus(&self, now: Instant) -> Vec<WeakSocket> {
-        let read = |seat: &Arc<SeatState>| (seat.socket, seat.usage.lock().clone());
+    /// The connections to close, and how they were used when they were chosen.
+    fn surplus(&self, now: Instant) -> Vec<(Arc<SeatState>, Usage)> {
+        let read = |seat: &Arc<SeatState>| (seat.clone(), seat.usage.lock().clone());
         let seats: Vec<_> = self.0.table.lock().seats.values().map(read).collect();
         let open = seats.iter().map(|(_, usage)| {
-            Holding::new(&usage.holder, (usage.requests == 0).then(|| now.saturating_duration_since(usage.used)))
+            let idle = now.saturating_duration_since(usage.used);
+            let idle = if usage.is_asking && idle < UNSERVED_MAX { Duration::ZERO } else { idle };
+            Holding::new(&usage.holder, (usage.requests == 0).then_some(idle))
         });
         let open: Vec<_> = open.collect();
         let (limit, half_reserve) = (self.0.limit, self.0.limit / 16);
@@ -152,7 +162,21 @@ impl Connections {
         if !ended.is_empty() {
             crowding::largest(&open).iter().for_each(|holder| self.0.shortage.note(holder));
         }
-        ended.into_iter().map(|position| seats[position].0).collect()
+        ended.into_iter().map(|position| seats[position].clone()).collect()
+    }
+}
+
+impl SeatState {
+    /// Closes the connection, unless it was chosen as an idle one and a request has arrived since.
+    fn close(&self, seen: &Usage) {
+        let is_wanted = || {
+            let has_bytes = seen.used.elapsed() < UNSERVED_MAX && self.socket.has_unread_bytes();
+            let usage = self.usage.lock();
+            has_bytes || usage.used != seen.used
+        };
+        if seen.requests > 0 || !is_wanted() {
+            self.socket.shut_down();
+        }
     }
 }
 
@@ -163,6 +187,12 @@ impl ConnectionPool {
 }
 
 impl Seat {
+    /// Takes note that a request has arrived, whose client is not known yet, or that it has its response.
+    pub(crate) fn set_asking(&self, is_asking: bool) {
+        let mut usage = self.state.usage.lock();
+        (usage.is_asking, usage.used) = (is_asking, Instant::now());
+    }
+
     /// Begins a request of this client. `None` if requests use all connections, and it has at least its share of them.
     pub(crate) fn begin(&self, holder: &Holder) -> Option<InUse> {
         if self.state.usage.lock().holder != *holder {
@@ -226,7 +256,7 @@ mod tests {
     }
 
     fn closed(pool: &Connections) -> Vec<u16> {
-        pool.surplus(Instant::now() + IDLE_MIN).iter().map(|socket| socket.peer.port()).collect()
+        pool.surplus(Instant::now() + IDLE_MIN).iter().map(|(seat, _)| seat.socket.peer.port()).collect()
     }
 
     #[test]
@@ -246,6 +276,29 @@ mod tests {
         let pool = Connections::up_to(32);
         let _seats = [connect(&pool, "alice", 2, 3).0, connect(&pool, "ci", 1, 30).0];
         assert_eq!(closed(&pool), [1; 3]);
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_not_idle_while_its_request_waits_for_the_node() -> std::io::Result<()> {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let (pool, listener) = (Connections::up_to(0), tokio::net::TcpListener::bind("127.0.0.1:0").await?);
+        let mut client = TcpStream::connect(listener.local_addr()?).await?;
+        let (mut accepted, _) = listener.accept().await?;
+        let seat = pool.seat(&accepted).expect("a seat");
+        let close = || pool.surplus(Instant::now() + IDLE_MIN).iter().for_each(|(seat, seen)| seat.close(seen));
+        client.write_u8(1).await?;
+        accepted.peek(&mut [0]).await?;
+        close();
+        accepted.read_u8().await?;
+        seat.set_asking(true);
+        close();
+        accepted.write_u8(2).await?;
+        seat.set_asking(false);
+        close();
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await?;
+        assert_eq!(received, [2]);
+        Ok(())
     }
 
     #[test]

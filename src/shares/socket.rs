@@ -15,17 +15,26 @@ pub(super) struct WeakSocket {
 impl WeakSocket {
     /// Ends the connection if it is still open. Its owner then reads the end of the stream, and closes it.
     pub(super) fn shut_down(self) {
+        if let Some(socket) = self.upgrade() {
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+    }
+
+    /// Whether bytes have arrived that the owner has not read yet. The socket must be non-blocking.
+    pub(super) fn has_unread_bytes(self) -> bool {
+        self.upgrade().is_some_and(|socket| socket.peek(&mut [0]).is_ok_and(|bytes| bytes > 0))
+    }
+
+    fn upgrade(self) -> Option<TcpStream> {
         // SAFETY: this touches no memory, and fails if the descriptor has been closed.
         let duplicate = unsafe { libc::fcntl(self.descriptor, libc::F_DUPFD_CLOEXEC, 0) };
         if duplicate < 0 {
-            return;
+            return None;
         }
         // SAFETY: the duplicate is open, and nothing else owns it.
         let socket = unsafe { TcpStream::from_raw_fd(duplicate) };
         // The number may belong to another connection or a file by now.
-        if socket.peer_addr().is_ok_and(|peer| peer == self.peer) {
-            let _ = socket.shutdown(Shutdown::Both);
-        }
+        socket.peer_addr().is_ok_and(|peer| peer == self.peer).then_some(socket)
     }
 }
 
