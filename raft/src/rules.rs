@@ -1,12 +1,13 @@
 //! The rules by which nodes apply commands. They come from the settings, which `raft/` never parses: the node that
 //! validates the document sends the rules with it.
 
+mod glob;
+
 use flotilla_storage::planted::Bug;
-use globset::GlobBuilder;
-pub use globset::{Error as GlobError, GlobMatcher};
 use serde::{Deserialize, Serialize};
 
 use crate::names::{RepositoryName, Tag};
+pub use glob::{GlobError, GlobMatcher, glob, regex};
 
 /// How long changes and earlier versions of tags are kept by default, in milliseconds: a week.
 const HISTORY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -316,7 +317,7 @@ impl Rules {
     fn immutable_by<'a>(&'a self, repository: &RepositoryName, tag: &Tag) -> impl Iterator<Item = (&'a str, &'a str)> {
         let all = self.immutable_tags.iter();
         all.filter(|(_, repositories, tags)| repositories.is_match(repository.as_str()) && tags.is_match(tag.as_str()))
-            .map(|(name, _, tags)| (name.as_str(), tags.glob().glob()))
+            .map(|(name, _, tags)| (name.as_str(), tags.as_str()))
     }
 
     /// How many nodes keep the blobs of a repository; `None` if no rule covers it.
@@ -358,14 +359,6 @@ fn numbered<T, C>(
 
 fn compiled(place: &str, field: &str, pattern: &str) -> Result<GlobMatcher, InvalidRules> {
     glob(pattern).map_err(|error| InvalidRules(format!("{place}.{field}: {error}")))
-}
-
-/// Compiles a pattern for names: `*` and `?` match within one segment, `**` matches any number of segments.
-///
-/// # Errors
-/// The pattern is not a valid glob.
-pub fn glob(pattern: &str) -> Result<GlobMatcher, globset::Error> {
-    Ok(GlobBuilder::new(pattern).literal_separator(true).build()?.compile_matcher())
 }
 
 #[cfg(test)]

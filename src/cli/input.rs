@@ -38,5 +38,5 @@ pub(super) fn revision(text: &str) -> Result<u64, &'static str> {
 
 /// A pattern for repositories that can match one.
 pub(super) fn repositories(text: &str) -> Result<String, String> {
-    crate::values::patterns::filter(text).map(|pattern| pattern.glob().glob().to_owned())
+    crate::values::patterns::filter(text).map(|pattern| pattern.as_str().to_owned())
 }

@@ -116,7 +116,7 @@ impl AccessRules {
         let mut references = References::default();
         for (number, rule) in self.0.iter().enumerate() {
             references.clients.extend(rule.who.iter().map(|who| (format!("rules[{number}].who"), who.clone())));
-            let patterns = rule.repositories.iter().map(|glob| glob.glob().glob().to_owned());
+            let patterns = rule.repositories.iter().map(|glob| glob.as_str().to_owned());
             references.repositories.extend(patterns.map(|pattern| (format!("rules[{number}].repositories"), pattern)));
         }
         references
@@ -134,7 +134,7 @@ impl AccessRules {
     pub(crate) fn sentence(&self, number: usize) -> Option<String> {
         let Rule { who, may, repositories } = self.0.get(number)?;
         let who: Vec<_> = who.iter().map(String::as_str).collect();
-        let repositories: Vec<_> = repositories.iter().map(|glob| glob.glob().glob()).collect();
+        let repositories: Vec<_> = repositories.iter().map(|glob| glob.as_str()).collect();
         Some(format!("{} may {may} {}", first_few(&who), first_few(&repositories)).trim_end().to_owned())
     }
 

@@ -130,7 +130,7 @@ impl Issuer {
     /// What this document says about the clients in these groups. While it stays the same, so do their names and groups.
     pub(crate) fn terms(&self, groups: &[String]) -> String {
         let groups = self.groups.iter().filter(|(name, _)| groups.contains(name)).map(|(name, conditions)| {
-            let conditions = conditions.iter().map(|(claim, pattern)| (claim, pattern.glob().glob()));
+            let conditions = conditions.iter().map(|(claim, pattern)| (claim, pattern.as_str()));
             (name, conditions.collect::<Vec<_>>())
         });
         json!([self.url, self.audience, self.username, groups.collect::<Vec<_>>()]).to_string()

@@ -157,7 +157,7 @@ impl Kept<'_> {
         let keep_for = self.rules.iter().filter_map(|rule| rule.keep_for).max();
         let pushed = keep_for.map(|time| format!("not pushed for {}", timestamp::duration(time)));
         let pulled = self.pulled.map(|time| format!("not pulled for {}", timestamp::duration(time)));
-        let patterns: Vec<_> = self.rules.iter().flat_map(|rule| &rule.tags).map(|tags| tags.glob().glob()).collect();
+        let patterns: Vec<_> = self.rules.iter().flat_map(|rule| &rule.tags).map(|tags| tags.as_str()).collect();
         let name = (!patterns.is_empty()).then(|| format!("not named {}", patterns.join(" or ")));
         let reasons: Vec<_> = [newest, pushed, pulled, name].into_iter().flatten().collect();
         reasons.join(" and ")

@@ -49,8 +49,7 @@ impl Names {
     /// One of these names that a glob matches.
     fn example(self, glob: &GlobMatcher) -> Option<String> {
         let letters: Vec<u8> = (0..128).filter(|letter| self.can_have(char::from(*letter))).collect();
-        let obvious =
-            Some(glob.glob().glob().replace('*', "a")).filter(|name| self.includes(name) && glob.is_match(name));
+        let obvious = Some(glob.as_str().replace('*', "a")).filter(|name| self.includes(name) && glob.is_match(name));
         obvious.or_else(|| witness::find(glob, &letters, |name| self.includes(name)))
     }
 

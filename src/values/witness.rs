@@ -2,7 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use flotilla_raft::rules::GlobMatcher;
+use flotilla_raft::rules::{GlobMatcher, regex};
 use regex_automata::nfa::thompson::{NFA, State};
 use regex_automata::util::syntax;
 
@@ -14,7 +14,7 @@ pub(super) fn find(glob: &GlobMatcher, letters: &[u8], is_name: impl Fn(&str) ->
     let automaton = NFA::compiler()
         .configure(NFA::config().utf8(false))
         .syntax(syntax::Config::new().utf8(false))
-        .build(glob.glob().regex())
+        .build(&regex(glob.as_str()).ok()?)
         .ok()?;
     let (mut queue, mut seen) = (VecDeque::from([(automaton.start_anchored(), String::new())]), HashSet::new());
     while let Some((id, name)) = queue.pop_front() {
