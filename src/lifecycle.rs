@@ -172,6 +172,7 @@ fn start_tasks(node: &web::Data<Node>) {
     });
     health::watch(node);
     node.guard.shares().connections.start(tasks);
+    node.admission.start(tasks);
     recovery::withdraw_once_healthy(tasks, consensus.clone(), config.data_dir.clone());
     node.secret.follow(tasks, consensus.clone());
     certificates.clients.iter().for_each(|certificate| certificate.follow(tasks, "client certificate"));

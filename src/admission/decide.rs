@@ -1,6 +1,7 @@
 //! Decides about the images of one review. This only reads [`Facts`] and uses no clock, so every node makes the same
 //! decision for the same state, policies and review.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -247,7 +248,7 @@ pub(crate) struct Known {
 impl Known {
     /// The statements that policies demand of it.
     pub(super) fn demands<'a>(&self, policies: impl IntoIterator<Item = &'a Policy>) -> BTreeSet<&'a Demand> {
-        let rules = policies.into_iter().flat_map(|policy| &policy.rules);
+        let rules = policies.into_iter().flat_map(|policy| policy.rules.iter());
         rules
             .filter(|rule| !rule.demands().is_empty() && objectionable(rule, self, self.reference.tag.as_ref()))
             .flat_map(CompiledRule::demands)
@@ -288,9 +289,9 @@ pub(crate) fn decide_pod(
 }
 
 /// Whether a policy pins the images in pods or in templates, as given by `wanted`.
-fn is_pinned(policies: &[Policy], subject: &Subject, wanted: Pin) -> bool {
+fn is_pinned<'a>(policies: impl IntoIterator<Item = &'a Policy>, subject: &Subject, wanted: Pin) -> bool {
     let pins = |policy: &Policy| policy.mode == Mode::Enforce && policy.pin >= wanted;
-    policies.iter().any(|policy| pins(policy) && policy.selects(&subject.namespace))
+    policies.into_iter().any(|policy| pins(policy) && policy.selects(&subject.namespace))
 }
 
 /// Returns the images to pin, each with its new text, and the objections to them as they are written now. These have to
@@ -351,38 +352,55 @@ fn judge(
         images: Vec::new(),
         policies: selected.iter().map(|policy| format!("{}@{}", policy.name, policy.revision)).collect(),
     };
+    // The containers of a pod often have the same image.
+    let mut checked = BTreeMap::new();
     for image in &subject.images {
-        let mut known = known(facts, &image.text, to_be_pinned)?;
-        let mut needs_digest = false;
-        if let Ok(known) = &mut known {
-            let block = facts.block(known)?;
-            needs_digest = matches!(block, Some((_, Blocked::MovedTag)));
-            let block = block.filter(|_| !needs_digest || !(to_be_pinned || subject.is_template));
-            decision.findings.extend(block.map(|(block, how)| Finding {
-                effect: Effect::Deny,
-                image: image.clone(),
-                policy: block.name.clone(),
-                rule: None,
-                reason: Reason::Blocked(how, block.reason.clone()),
-            }));
-            for demand in known.demands(selected.iter().copied()) {
-                let proof = facts.proof(known, demand, subject.now_ms)?;
-                known.proofs.insert(demand.clone(), proof);
-            }
-        }
-        let digest = known.as_ref().ok().and_then(|known| known.digest);
-        decision.images.push(Judged { image: image.clone(), digest, needs_digest });
-        let mut found = findings(facts, &selected, subject, image, &known);
-        let lacks_signature = |finding: &Finding| {
-            finding.effect == Effect::Deny && matches!(finding.reason, Reason::Unsigned(..) | Reason::Undecided(_))
+        let (judged, found) = match checked.entry(&image.text) {
+            Entry::Occupied(same) => same.into_mut(),
+            Entry::Vacant(new) => new.insert(judge_image(facts, &selected, subject, image, to_be_pinned)?),
         };
-        // With its signature it would have been pinned, so the missing digest is only a consequence.
-        if digest.is_some() && found.iter().any(lacks_signature) && is_pinned(policies, subject, Pin::Pods) {
-            found.retain(|finding| finding.reason != Reason::Unmet(Requirement::Digest));
-        }
-        decision.findings.extend(found);
+        decision.images.push(Judged { image: image.clone(), ..*judged });
+        decision.findings.extend(found.iter().map(|finding| Finding { image: image.clone(), ..finding.clone() }));
     }
     Ok(decision)
+}
+
+fn judge_image(
+    facts: &dyn Facts,
+    selected: &[&Policy],
+    subject: &Subject,
+    image: &Image,
+    to_be_pinned: bool,
+) -> Result<(Judged, BTreeSet<Finding>), StorageError> {
+    let mut known = known(facts, &image.text, to_be_pinned)?;
+    let (mut needs_digest, mut block) = (false, None);
+    if let Ok(known) = &mut known {
+        block = facts.block(known)?;
+        needs_digest = matches!(block, Some((_, Blocked::MovedTag)));
+        block = block.filter(|_| !needs_digest || !(to_be_pinned || subject.is_template));
+        for demand in known.demands(selected.iter().copied()) {
+            let proof = facts.proof(known, demand, subject.now_ms)?;
+            known.proofs.insert(demand.clone(), proof);
+        }
+    }
+    let digest = known.as_ref().ok().and_then(|known| known.digest);
+    let mut found = findings(facts, selected, subject, image, &known);
+    let lacks_signature = |finding: &Finding| {
+        finding.effect == Effect::Deny && matches!(finding.reason, Reason::Unsigned(..) | Reason::Undecided(_))
+    };
+    // With its signature it would have been pinned, so the missing digest is only a consequence.
+    if digest.is_some() && found.iter().any(lacks_signature) && is_pinned(selected.iter().copied(), subject, Pin::Pods)
+    {
+        found.retain(|finding| finding.reason != Reason::Unmet(Requirement::Digest));
+    }
+    found.extend(block.map(|(block, how)| Finding {
+        effect: Effect::Deny,
+        image: image.clone(),
+        policy: block.name.clone(),
+        rule: None,
+        reason: Reason::Blocked(how, block.reason.clone()),
+    }));
+    Ok((Judged { image: image.clone(), digest, needs_digest }, found))
 }
 
 /// Looks up an image.
@@ -434,8 +452,7 @@ pub(super) fn known(
     }))
 }
 
-/// Enforced policies are evaluated together. Each of the others is evaluated as if it were enforced in addition to
-/// them.
+/// The objections of all policies to an image.
 fn findings(
     facts: &dyn Facts,
     selected: &[&Policy],
@@ -443,31 +460,60 @@ fn findings(
     image: &Image,
     known: &Result<Known, InvalidReference>,
 ) -> BTreeSet<Finding> {
-    let enforced: Vec<&Policy> = selected.iter().copied().filter(|policy| policy.mode == Mode::Enforce).collect();
+    let known = known.as_ref().map(|known| (known, Approvals::enforced(selected.iter().copied(), known)));
     let mut found = BTreeSet::new();
-    let mut add = |objections: Vec<Objection<'_>>, owner: Option<&Policy>| {
-        for objection in objections {
-            // Objections of the enforced policies have already been added.
-            if owner.is_some_and(|owner| !std::ptr::eq(owner, objection.policy)) {
-                continue;
-            }
-            if let Some(effect) = effect(objection.policy, subject, &objection.reason) {
-                found.insert(Finding {
-                    effect,
-                    image: image.clone(),
-                    policy: objection.policy.name.to_string(),
-                    rule: objection.rule.map(str::to_owned),
-                    reason: objection.reason,
-                });
-            }
-        }
-    };
-    add(objections(facts, &enforced, subject, known), None);
-    for other in selected.iter().copied().filter(|policy| policy.mode != Mode::Enforce) {
-        let beside: Vec<&Policy> = enforced.iter().copied().chain([other]).collect();
-        add(objections(facts, &beside, subject, known), Some(other));
+    for policy in selected {
+        let objections = match known {
+            Ok((known, enforced)) => objections(facts, policy, enforced.beside(policy, known), subject, known),
+            Err(invalid) => vec![Objection { rule: None, reason: Reason::Unreadable(invalid.to_string()) }],
+        };
+        found.extend(objections.into_iter().filter_map(|Objection { rule, reason }| {
+            let effect = effect(policy, subject, &reason)?;
+            Some(Finding {
+                effect,
+                image: image.clone(),
+                policy: policy.name.clone(),
+                rule: rule.map(str::to_owned),
+                reason,
+            })
+        }));
     }
     found
+}
+
+/// What policies that are evaluated together say about the approval of an image. Nothing else in one policy affects
+/// another.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Approvals {
+    /// Whether a policy denies what is not approved.
+    is_needed: bool,
+    is_given: bool,
+    /// Whether the image would also be approved without its tag.
+    is_given_without_tag: bool,
+}
+
+impl Approvals {
+    /// Those of the enforced policies, which are evaluated together.
+    pub(super) fn enforced<'a>(policies: impl Iterator<Item = &'a Policy>, known: &Known) -> Self {
+        let enforced = policies.filter(|policy| policy.mode == Mode::Enforce);
+        enforced.fold(Self::default(), |approvals, policy| approvals.with(policy, known))
+    }
+
+    /// Those that count for a policy. One that is not enforced is evaluated as if it were, in addition to those that are.
+    pub(super) fn beside(self, policy: &Policy, known: &Known) -> Self {
+        if policy.mode == Mode::Enforce { self } else { self.with(policy, known) }
+    }
+
+    fn with(self, policy: &Policy, known: &Known) -> Self {
+        let approves = |tag| {
+            policy.rules.iter().any(|rule| matches!(rule.verb, CompiledVerb::Approve) && approved(rule, known, tag))
+        };
+        Self {
+            is_needed: self.is_needed || policy.default == Otherwise::Deny,
+            is_given: self.is_given || approves(known.proven_tag.as_ref()),
+            is_given_without_tag: self.is_given_without_tag || approves(None),
+        }
+    }
 }
 
 /// The effect of an objection; `None` if the policy ignores templates.
@@ -489,33 +535,23 @@ fn effect(policy: &Policy, subject: &Subject, reason: &Reason) -> Option<Effect>
 }
 
 struct Objection<'a> {
-    policy: &'a Policy,
     rule: Option<&'a str>,
     reason: Reason,
 }
 
-/// The objections of policies that are evaluated together: denials, unmet requirements, and missing approvals.
+/// The objections of a policy: denials, unmet requirements, and a missing approval.
 fn objections<'a>(
     facts: &dyn Facts,
-    policies: &[&'a Policy],
+    policy: &'a Policy,
+    approvals: Approvals,
     subject: &Subject,
-    known: &Result<Known, InvalidReference>,
+    known: &Known,
 ) -> Vec<Objection<'a>> {
-    let known = match known {
-        Ok(known) => known,
-        Err(invalid) => {
-            let reason = Reason::Unreadable(invalid.to_string());
-            return policies.iter().map(|policy| Objection { policy, rule: None, reason: reason.clone() }).collect();
-        }
-    };
     let mut found = Vec::new();
-    let mut is_approved = false;
-    let denied_tag = deniable_tag(policies, known);
-    for (policy, rule) in policies.iter().flat_map(|policy| policy.rules.iter().map(move |rule| (*policy, rule))) {
-        let mut object = |reason| found.push(Objection { policy, rule: Some(rule.name.as_str()), reason });
+    for rule in policy.rules.iter() {
+        let mut object = |reason| found.push(Objection { rule: Some(rule.name.as_str()), reason });
         match &rule.verb {
-            CompiledVerb::Deny if objectionable(rule, known, denied_tag) => object(Reason::Denied),
-            CompiledVerb::Approve => is_approved |= approved(rule, known, known.proven_tag.as_ref()),
+            CompiledVerb::Deny if objectionable(rule, known, deniable_tag(approvals, known)) => object(Reason::Denied),
             CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms, demands }
                 if objectionable(rule, known, required_tag(known)) =>
             {
@@ -547,18 +583,17 @@ fn objections<'a>(
             _ => {}
         }
     }
-    if !is_approved {
-        let denying = policies.iter().filter(|policy| policy.default == Otherwise::Deny);
-        found.extend(denying.map(|policy| Objection { policy, rule: None, reason: Reason::NotApproved }));
+    if !approvals.is_given && policy.default == Otherwise::Deny {
+        found.push(Objection { rule: None, reason: Reason::NotApproved });
     }
     found
 }
 
-/// Whether a rule of these policies applies to an image.
-pub(super) fn applies(policies: &[&Policy], rule: &CompiledRule, known: &Known) -> bool {
+/// Whether a rule applies to an image.
+pub(super) fn applies(approvals: Approvals, rule: &CompiledRule, known: &Known) -> bool {
     match rule.verb {
         CompiledVerb::Approve => approved(rule, known, known.proven_tag.as_ref()),
-        CompiledVerb::Deny => objectionable(rule, known, deniable_tag(policies, known)),
+        CompiledVerb::Deny => objectionable(rule, known, deniable_tag(approvals, known)),
         CompiledVerb::Require { .. } => objectionable(rule, known, required_tag(known)),
     }
 }
@@ -574,13 +609,9 @@ fn required_tag(known: &Known) -> Option<&Tag> {
 
 /// The tag that denials consider. Before a digest it is only a label, unless the image owes its approval to it: what a
 /// tag approves, that tag must also be able to deny.
-fn deniable_tag<'a>(policies: &[&Policy], known: &'a Known) -> Option<&'a Tag> {
-    let needs_tag = || {
-        let mut rules = policies.iter().flat_map(|policy| &policy.rules);
-        policies.iter().any(|policy| policy.default == Otherwise::Deny)
-            && !rules.any(|rule| matches!(rule.verb, CompiledVerb::Approve) && approved(rule, known, None))
-    };
-    known.proven_tag.as_ref().filter(|_| known.reference.digest.is_none() || needs_tag())
+fn deniable_tag(approvals: Approvals, known: &Known) -> Option<&Tag> {
+    let needs_tag = approvals.is_needed && !approvals.is_given_without_tag;
+    known.proven_tag.as_ref().filter(|_| known.reference.digest.is_none() || needs_tag)
 }
 
 /// Whether a denial or a requirement applies to an image with this tag, under any of its names.

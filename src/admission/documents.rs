@@ -104,6 +104,20 @@ impl Documents {
         Ok(compiled)
     }
 
+    /// Compiles what has changed, so that no review has to wait for it. Also compiles the access rules, which are the
+    /// other document with many patterns. Blocks.
+    ///
+    /// # Errors
+    /// The data is damaged.
+    pub(super) fn prepare(&self, registry: &Registry, revision: u64) -> Result<(), StorageError> {
+        self.in_force.access(registry)?;
+        match self.at(registry, revision) {
+            Err(NoDocuments::Storage(error)) => Err(error),
+            // Reviews and `flotilla status` report these.
+            Ok(_) | Err(NoDocuments::Unreadable(_) | NoDocuments::NotYet) => Ok(()),
+        }
+    }
+
     /// What would be in force if these documents were applied and deleted.
     ///
     /// # Errors

@@ -10,15 +10,16 @@ use utoipa::ToSchema;
 
 use super::Admission;
 pub(crate) use super::decide::Effect;
-use super::decide::{Known, Reason, SEE_EXPLAIN, applies, decide_pod, known};
+use super::decide::{Approvals, Known, Reason, SEE_EXPLAIN, applies, decide_pod, known};
 use super::hooks::Grounds;
 use super::lookups::Lookups;
 use super::state::AsOf;
 use crate::documents::demand::{APPROVAL, Demand};
 use crate::documents::policy::{CompiledVerb, Mode, Policy};
-use crate::http::error::{HttpError, blocking_http};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::signatures::search::{Attached, Unusable};
 use crate::timestamp::rfc3339;
+use crate::values::name;
 
 /// How long a request waits for a quorum. The webhooks wait as long if the API server has a timeout of five seconds.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -107,12 +108,13 @@ pub(crate) struct FindingExplanation {
 /// Explains whether an image may run in a pod of a namespace.
 ///
 /// # Errors
-/// The state cannot be read.
+/// No namespace can have this name, or the state cannot be read.
 pub(crate) async fn explained(
     admission: &Arc<Admission>,
     namespace: String,
     image: String,
 ) -> Result<Explanation, HttpError> {
+    name::check_namespace(&namespace).map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
     let asked = image.clone();
     let (lookups, is_stale) = Lookups::for_images(admission, |_| vec![asked], PATIENCE).await;
     let admission = admission.clone();
@@ -132,23 +134,24 @@ fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, namespace: &str, text: &str)
         decision.findings.iter().partition(|finding| matches!(finding.reason, Reason::Blocked(..)));
     let known = known(facts, text, false)?;
     let selected = || policies.iter().filter(|policy| policy.selects(namespace));
-    let beside = |policy: &Policy| {
-        let name = policy.name.clone();
-        selected().filter(move |other| other.mode == Mode::Enforce || other.name == name)
-    };
-    let explain_policy = |policy: &Policy| PolicyExplanation {
-        name: policy.name.to_string(),
-        revision: policy.revision,
-        mode: policy.mode,
-        rules: Vec::from_iter(policy.rules.iter().map(|rule| {
+    let enforced = known.as_ref().ok().map(|known| (known, Approvals::enforced(selected(), known)));
+    let explain_rules = |policy: &Policy| {
+        let beside = enforced.map(|(known, enforced)| (known, enforced.beside(policy, known)));
+        Vec::from_iter(policy.rules.iter().map(|rule| {
             let verb = match rule.verb {
                 CompiledVerb::Deny => "deny",
                 CompiledVerb::Approve => "approve",
                 CompiledVerb::Require { .. } => "require",
             };
-            let matches = known.as_ref().is_ok_and(|known| applies(&Vec::from_iter(beside(policy)), rule, known));
+            let matches = beside.is_some_and(|(known, approvals)| applies(approvals, rule, known));
             RuleExplanation { name: rule.name.to_string(), verb: verb.to_owned(), matches }
-        })),
+        }))
+    };
+    let explain_policy = |policy: &Policy| PolicyExplanation {
+        name: policy.name.to_string(),
+        revision: policy.revision,
+        mode: policy.mode,
+        rules: explain_rules(policy),
         findings: Vec::from_iter(findings.iter().filter(|finding| finding.policy == policy.name.as_str()).map(
             |finding| {
                 let rule = finding.rule.as_ref().map(ToString::to_string);

@@ -1,7 +1,7 @@
 //! What a decision needs from outside the state of this node: images and signatures of upstreams that nobody has pulled yet,
 //! and signatures that are too large for the log. All of it has a deadline, and a failure never satisfies a policy.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -128,7 +128,9 @@ impl Lookups {
 
     /// Fetches the manifests of the images that belong to an upstream. What has begun and takes longer than `limit` is fetched
     /// in the background.
-    async fn look_up(&mut self, images: Vec<(RepositoryName, String)>, limit: Duration) {
+    async fn look_up(&mut self, mut images: Vec<(RepositoryName, String)>, limit: Duration) {
+        let mut seen = HashSet::new();
+        images.retain(|image| seen.insert(image.clone()));
         let (fetcher, until) = (self.fetcher.clone(), Instant::now() + limit);
         let fetched = stream::iter(images).map(|(repository, reference)| {
             let fetcher = fetcher.clone();

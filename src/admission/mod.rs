@@ -23,11 +23,12 @@ mod state;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use flotilla_raft::Consensus;
+use flotilla_raft::{Consensus, Tasks, WholeState as _};
 use parking_lot::Mutex;
 
+use crate::blocking::blocking;
 use crate::config::Config;
 use crate::documents::in_force::InForce;
 use crate::http::memory::Budget;
@@ -37,6 +38,9 @@ use crate::upstream::Fetcher;
 
 /// The maximum size of all request bodies in memory together, in bytes.
 const BODIES_MAX: usize = 64 << 20;
+
+/// How often to look for changed documents. A review that arrives sooner compiles them itself.
+const PREPARED_EVERY: Duration = Duration::from_millis(250);
 
 /// The state that the handlers of all workers share.
 pub(crate) struct Admission {
@@ -93,5 +97,16 @@ impl Admission {
             refused_caller: Mutex::default(),
             metrics: metrics::Metrics::default(),
         }
+    }
+
+    /// Starts the task that compiles the rules: now, and after each change.
+    pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        tasks.every("rules", PREPARED_EVERY, self, |admission| async move {
+            blocking(move || {
+                let Self { documents, consensus, .. } = &*admission;
+                documents.prepare(consensus.registry(), consensus.applied_index())
+            })
+            .await?
+        });
     }
 }

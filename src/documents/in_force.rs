@@ -319,22 +319,34 @@ impl<T: FromDocument> StoredDocument<T> {
 
 type Versions<T> = Arc<[Arc<StoredDocument<T>>]>;
 
-/// The documents of one kind, with the revision of the last change to any of them.
-struct OfKind<T>(Mutex<(u64, Versions<T>)>);
+/// The documents of one kind.
+struct OfKind<T> {
+    /// With the revision of the last change to any of them.
+    known: Mutex<(u64, Versions<T>)>,
+    /// Held while one caller parses changed documents for all others.
+    parsing: Mutex<()>,
+}
 
 impl<T> Default for OfKind<T> {
     fn default() -> Self {
-        Self(Mutex::default())
+        Self { known: Mutex::default(), parsing: Mutex::default() }
     }
 }
 
 impl<T: FromDocument> OfKind<T> {
     fn at(&self, registry: &Registry, revision: u64) -> Result<Versions<T>, StorageError> {
-        let changed = registry.kind_revision(T::KIND)?;
-        let (known_at, known) = self.0.lock().clone();
-        if known_at == changed && changed <= revision {
-            return Ok(known);
-        }
+        let mut turn = None;
+        let (changed, known) = loop {
+            let changed = registry.kind_revision(T::KIND)?;
+            let (known_at, known) = self.known.lock().clone();
+            if known_at == changed && changed <= revision {
+                return Ok(known);
+            }
+            if turn.is_some() {
+                break (changed, known);
+            }
+            turn = Some(self.parsing.lock());
+        };
         // A kind with a single document is also its name.
         let names = T::KIND.parse().map(|only| vec![only]).or_else(|_| registry.document_names())?;
         let mut found = Vec::new();
@@ -346,7 +358,7 @@ impl<T: FromDocument> OfKind<T> {
         }
         let found: Arc<[_]> = found.into();
         if changed <= revision {
-            *self.0.lock() = (changed, found.clone());
+            *self.known.lock() = (changed, found.clone());
         }
         Ok(found)
     }

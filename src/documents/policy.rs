@@ -1,6 +1,7 @@
 //! Image policies: parses and checks the document, and compiles its patterns.
 
 use std::fmt;
+use std::sync::Arc;
 
 use flotilla_raft::rules::{GlobMatcher, glob};
 use flotilla_storage::Digest;
@@ -128,7 +129,7 @@ pub(crate) struct Requirements {
     attested: Option<Attested>,
 }
 
-/// A policy with compiled patterns.
+/// A policy with compiled patterns. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Policy {
     pub(crate) name: String,
@@ -138,8 +139,8 @@ pub(crate) struct Policy {
     pub(crate) default: Otherwise,
     pub(crate) pin: Pin,
     pub(crate) templates: Templates,
-    pub(crate) rules: Vec<CompiledRule>,
-    namespaces: Vec<GlobMatcher>,
+    pub(crate) rules: Arc<[CompiledRule]>,
+    namespaces: Arc<[GlobMatcher]>,
 }
 
 #[derive(Debug, Clone)]
@@ -230,7 +231,7 @@ impl Policy {
             default: Otherwise::Deny,
             pin: Pin::Off,
             templates: Templates::Enforce,
-            rules: vec![rule],
+            rules: [rule].into(),
             namespaces: namespaces.collect(),
         }
     }

@@ -7,6 +7,9 @@ use rustls::pki_types::DnsName;
 
 use super::text::bare;
 
+/// The longest name of a namespace, in characters.
+const NAMESPACE_MAX: usize = 63;
+
 /// Reads a DNS name, and returns it in lower case.
 pub(crate) fn dns(text: &str) -> Result<String, String> {
     let text = bare(text);
@@ -25,6 +28,26 @@ pub(crate) fn check_for_certificate(text: &str) -> Result<(), String> {
         Ok(_) => Ok(()),
         Err(_) => dns(text.strip_prefix("*.").unwrap_or(text)).map(drop),
     }
+}
+
+/// Checks that a namespace of Kubernetes can have this name (RFC 1123). Policies for the intended one would not cover it.
+pub(crate) fn check_namespace(text: &str) -> Result<(), String> {
+    let is_valid = |name: &str| {
+        let is_allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
+        (1..=NAMESPACE_MAX).contains(&name.len()) && name.chars().all(is_allowed) && name.trim_matches('-') == name
+    };
+    if is_valid(text) {
+        return Ok(());
+    }
+    // `kubectl get -o name` prints the kind, too.
+    let lower = bare(text).to_lowercase();
+    let meant = ["namespace/", "namespaces/", "ns/"].iter().find_map(|kind| lower.strip_prefix(kind)).unwrap_or(&lower);
+    let advice = if is_valid(meant) {
+        format!("write {meant}")
+    } else {
+        format!("use up to {NAMESPACE_MAX} lower-case letters and digits, with '-' between them")
+    };
+    Err(format!("no namespace can have the name {text:?}: {advice}"))
 }
 
 /// Reads the name of a repository of this registry.

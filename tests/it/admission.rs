@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::fixture::{SOON, each, flotilla, on_cluster, push_small, want};
+use crate::fixture::{SOON, command, each, flotilla, on_cluster, on_cluster_with, push_small, want};
 use crate::problems::Views;
 
 const OURS: &str = "kind: policy\nname: ours\nmode: enforce\nnamespaces: [prod]\ndefault: deny\nrules:\n- name: ours\n  images: ['reg.example/**']\n  verb: approve\n- name: here\n  images: ['reg.example/**']\n  verb: {require: {exists: true}}\n";
@@ -26,6 +26,40 @@ fn with_webhooks(arguments: &[&str], test: impl AsyncFnOnce(&Cluster, &ApiServer
         each(&cluster)[0].apply("kind: settings\nregistry_names: [reg.example]\n").await?;
         let result = test(&cluster, &api_server).await;
         cluster.judged(result)
+    })
+}
+
+#[test]
+fn thousands_of_patterns_take_little_memory() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, webhooks: true, ..Options::default() }, async |cluster| {
+        let rules = ["app", "**", "*/app:v[0-9]*"].map(|end| {
+            json!({"images": Vec::from_iter((0..1000).map(|team| format!("q.example/t{team}/{end}"))), "verb": "deny"})
+        });
+        let policy = json!({"kind": "policy", "name": "p", "mode": "enforce", "default": "approve", "rules": rules});
+        let (api_server, before) = (cluster.api_server()?, cluster.node(0).peak_rss_bytes()?);
+        cluster.client().apply(&policy.to_string()).await?;
+        let review = pod("prod", &["q.example/t999/a/app:v1"]);
+        wait::until_ok(SOON, "the image is denied", async || {
+            let denied = api_server.call(Hook::Validate, &review).await?.message;
+            ensure!(denied.contains("rules[1]") && denied.contains("rules[2]"), "{denied}");
+            Ok(())
+        })
+        .await?;
+        // With a regular expression for each pattern, it would be more than 100 MiB.
+        let grown = cluster.node(0).peak_rss_bytes()? - before;
+        ensure!(grown < 48 << 20, "{} MiB", grown >> 20);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_namespace_that_cannot_exist_is_not_explained() -> Result<()> {
+    on_cluster(async |cluster| {
+        for (namespace, advice) in [("Prod", "write prod"), ("namespace/prod", "write prod"), ("a.b", "lower-case")] {
+            let (done, said) = command(cluster, &["policy", "explain", "nginx", "-n", namespace]).await?;
+            ensure!(!done && said.contains("no namespace can have") && said.contains(advice), "{said}");
+        }
+        Ok(())
     })
 }
 

@@ -290,6 +290,18 @@ fn the_age_of_an_attestation_is_that_of_its_statement_and_not_of_its_push() -> R
 }
 
 #[test]
+fn a_verified_signature_stops_counting_when_its_signer_gets_another_key() -> Result<()> {
+    signing(async |it| {
+        it.key.sign(&it.client, "app", &it.digest).await?;
+        it.admits("signed", APP).await?;
+        it.client.apply(&Key::new()?.signer("release")).await?;
+        it.denies("signed", APP, "unknown key").await?;
+        it.client.apply(&it.key.signer("release")).await?;
+        it.admits("signed", APP).await
+    })
+}
+
+#[test]
 fn a_key_is_rotated_by_a_second_signer() -> Result<()> {
     signing(async |it| {
         let next = Key::new()?;

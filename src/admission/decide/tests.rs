@@ -1,5 +1,7 @@
 //! Properties of decisions.
 
+use std::cell::Cell;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -183,7 +185,61 @@ fn verdict(policies: &[Policy], subject: &Subject) -> (bool, BTreeSet<(Effect, I
     (decision.is_allowed(), findings.collect())
 }
 
+/// Counts how often a tag is looked up.
+struct Counting(Two, Cell<usize>);
+
+impl Facts for Counting {
+    fn revision(&self) -> u64 {
+        self.0.revision()
+    }
+
+    fn rules(&self) -> &ImageRules {
+        self.0.rules()
+    }
+
+    fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, StorageError> {
+        self.1.update(|count| count + 1);
+        self.0.tag(repository, tag)
+    }
+
+    fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, StorageError> {
+        self.0.manifest(repository, digest)
+    }
+
+    fn tag_was(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, StorageError> {
+        self.0.tag_was(repository, tag, digest)
+    }
+}
+
+#[test]
+fn an_image_in_many_containers_is_checked_once_and_reported_for_each() {
+    let (facts, policies) =
+        (Counting(facts(), Cell::new(0)), policies(&[("mode: enforce\ndefault: deny\n".into(), vec![])]));
+    let subject = subject(vec!["reg.example/app:v1".to_owned(); 9], false);
+    let decision = decide(&facts, &policies, &subject).unwrap();
+    assert_eq!(facts.1.get(), 1);
+    assert!(decision.findings.iter().map(|finding| &finding.image).eq(&subject.images));
+    assert!(decision.images.iter().map(|judged| &judged.image).eq(&subject.images));
+}
+
 proptest! {
+    #[test]
+    fn a_policy_that_warns_reports_what_it_would_deny_and_changes_nothing_else(
+        written in prop::collection::vec(written(), 1..5), images in images(),
+    ) {
+        let (all, subject) = (policies(&written), subject(images, false));
+        let objections = |policies: &[Policy], name: &str| {
+            let found = decide(&facts(), policies, &subject).unwrap().findings.into_iter();
+            BTreeSet::from_iter(found.filter(|one| one.policy == name).map(|one| (one.image, one.rule, one.reason)))
+        };
+        for policy in &all {
+            let together = all.iter().filter(|other| other.mode == Mode::Enforce || other.name == policy.name).cloned();
+            let mut enforced = Vec::from_iter(together);
+            enforced.iter_mut().for_each(|other| other.mode = Mode::Enforce);
+            prop_assert_eq!(objections(&all, &policy.name), objections(&enforced, &policy.name));
+        }
+    }
+
     #[test]
     fn order_and_duplicates_never_count(
         written in prop::collection::vec(written(), 0..4), images in images(), template in any::<bool>(), turn in 0..4usize,
