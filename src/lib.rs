@@ -11,6 +11,7 @@ mod cli;
 mod cluster;
 mod config;
 mod documents;
+mod escape;
 mod feed;
 mod health;
 mod http;

@@ -1,14 +1,18 @@
 //! The log of a node. Each line that is written for a request has its id, and panics are logged like errors.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt;
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
 use crate::config::{Config, LogFormat};
-use crate::request_id;
+use crate::{escape, request_id};
 
 /// Hides log lines that need no action: openraft logs every heartbeat that a stopped node misses and every call that
 /// arrives while this one stops, and actix its threads and every client that tries TLS first. A filter that names these
@@ -27,10 +31,10 @@ pub(crate) fn start(config: &Config) -> anyhow::Result<()> {
     let format = config.log_format;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(move || WithRequestId(format, io::stderr()))
+        .with_writer(move || LogWriter(format, io::stderr()))
         .with_ansi(io::stderr().is_terminal());
     let started = match format {
-        LogFormat::Text => log.try_init(),
+        LogFormat::Text => log.fmt_fields(EscapedFields).try_init(),
         LogFormat::Json => log.json().try_init(),
     };
     started.map_err(|error| anyhow::anyhow!("cannot start the log: {error}"))?;
@@ -49,11 +53,22 @@ pub(crate) fn panics() -> u64 {
     PANICS.load(Ordering::Relaxed)
 }
 
-/// Adds the id of the current request to a line, which arrives in one piece. A span could do that too, but it would cost
-/// every request some time, and not only the few that log something.
-struct WithRequestId<W>(LogFormat, W);
+/// Escapes the message and the fields of a line of text. The rest of the line may have colours, which must stay.
+struct EscapedFields;
 
-impl<W: Write> Write for WithRequestId<W> {
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut out: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        out.write_str(&escape::line(&text))
+    }
+}
+
+/// Adds the id of the current request to a line, which arrives in one piece. A span could do that too, but it would cost
+/// every request some time, and not only the few that log something. Also escapes what JSON leaves as it is.
+struct LogWriter<W>(LogFormat, W);
+
+impl<W: Write> Write for LogWriter<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // Ids have no characters that need an escape.
         let with_id = request_id::current().and_then(|id| match self.0 {
@@ -62,7 +77,11 @@ impl<W: Write> Write for WithRequestId<W> {
                 Some([line.strip_suffix(b"}\n")?, format!(",\"request_id\":\"{id}\"}}\n").as_bytes()].concat())
             }
         });
-        self.1.write_all(with_id.as_deref().unwrap_or(line))?;
+        let whole = with_id.as_deref().unwrap_or(line);
+        match self.0 {
+            LogFormat::Text => self.1.write_all(whole)?,
+            LogFormat::Json => self.1.write_all(escape::lines(&String::from_utf8_lossy(whole)).as_bytes())?,
+        }
         Ok(line.len())
     }
 
@@ -79,9 +98,19 @@ mod tests {
     use crate::blocking::blocking;
 
     fn written(format: LogFormat, line: &str) -> String {
-        let mut log = WithRequestId(format, Vec::new());
+        let mut log = LogWriter(format, Vec::new());
         log.write_all(line.as_bytes()).unwrap();
         String::from_utf8(log.1).unwrap()
+    }
+
+    #[test]
+    fn foreign_text_is_escaped_in_both_formats() {
+        let (file, text) = (tempfile::NamedTempFile::new().unwrap(), "a\r\nb\u{202e}");
+        let log = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).fmt_fields(EscapedFields).finish();
+        tracing::subscriber::with_default(log, || tracing::warn!(reason = %text, "said {text}"));
+        let logged = std::fs::read_to_string(file.path()).unwrap();
+        assert!(logged.ends_with("said a\\r\\nb\\u202e reason=a\\r\\nb\\u202e\n"), "{logged}");
+        assert_eq!(written(LogFormat::Json, "{\"a\":\"\u{9b}\u{202e}\"}\n"), "{\"a\":\"\\u009b\\u202e\"}\n");
     }
 
     #[tokio::test]

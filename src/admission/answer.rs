@@ -10,6 +10,7 @@ use kube::core::admission::AdmissionResponse;
 use serde_json::Value;
 
 use super::decide::{Decision, Effect, Finding, Image};
+use crate::escape;
 
 /// Kubernetes recommends that warnings have at most this many characters, and only shows a few of them.
 const WARNING_CHARS: usize = 120;
@@ -65,7 +66,7 @@ pub(crate) fn allowed(uid: &str) -> AdmissionResponse {
 pub(crate) fn denied(uid: &str, reason: &str) -> AdmissionResponse {
     let mut answer = empty(uid);
     answer.allowed = false;
-    answer.result = AdmissionResponse::invalid(reason).result;
+    answer.result = AdmissionResponse::invalid(escape::line(reason)).result;
     answer.result.reason = "Forbidden".into();
     answer.result.code = 403;
     answer
@@ -167,7 +168,7 @@ fn with_effect(decision: &Decision, effect: Effect) -> impl Iterator<Item = &Fin
 
 fn objection(finding: &Finding) -> String {
     let rule = finding.rule.as_ref().map_or_else(String::new, |rule| format!(", rule {rule}"));
-    let image = cut(&finding.image.text, IMAGE_CHARS);
+    let image = shortened(&finding.image.text, IMAGE_CHARS);
     format!("image {image:?}: {}{rule}: {}", finding.source(), finding.reason)
 }
 
@@ -176,7 +177,7 @@ fn list(items: impl IntoIterator<Item = impl fmt::Display>, bytes: usize) -> Str
     let mut text = String::new();
     let mut left_out = 0;
     for item in items {
-        let item = item.to_string();
+        let item = escape::line(&item.to_string()).into_owned();
         if text.len() + item.len() > bytes {
             left_out += 1;
             continue;
@@ -192,7 +193,12 @@ fn list(items: impl IntoIterator<Item = impl fmt::Display>, bytes: usize) -> Str
     text
 }
 
+/// A text as one line of at most this many characters.
 fn cut(text: &str, chars: usize) -> String {
+    shortened(&escape::line(text), chars)
+}
+
+fn shortened(text: &str, chars: usize) -> String {
     match text.char_indices().nth(chars) {
         None => text.to_owned(),
         Some(_) => text.chars().take(chars - 1).chain(['…']).collect(),

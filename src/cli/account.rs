@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use comfy_table::Table;
 use reqwest::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
@@ -16,7 +15,7 @@ use serde_json::json;
 
 use super::api::{self, Node, Query};
 use super::documents::texts;
-use super::output::{complain, say, table};
+use super::output::{Table, complain, say, table};
 use super::password::ask;
 use crate::access::ADMINS;
 use crate::access::passwords::hashed;
@@ -200,7 +199,8 @@ impl RobotCommand {
                 Self::Add(AddRobot { name, groups, lifetime, node }) => {
                     let (token, stored) = lifetime.new_token();
                     put(&node, &Robot::new(name.clone(), groups, vec![stored]), None).await?;
-                    say(format_args!("created robot {name}\ntoken: {token}"));
+                    say(format_args!("created robot {name}"));
+                    say(format_args!("token: {token}"));
                 }
                 Self::List(query) => list_robots(&query).await?,
                 Self::Token(Token { name, lifetime, node }) => {

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::output::{complain, say};
+use super::output::{complain, say_answer};
 use super::password::UserOption;
 use crate::access::token::operator_proof;
 use crate::http::guard::{FLOTILLA_CLUSTER, FLOTILLA_NOT_READY};
@@ -134,9 +134,12 @@ impl Query {
     ///
     /// # Errors
     /// It cannot be serialized as JSON.
-    pub(super) fn show<T: Serialize>(&self, answer: &T, text: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
-        say(if self.json { serde_json::to_string(answer)? } else { text(answer) });
-        Ok(())
+    pub(super) fn show<T: Serialize + DeserializeOwned>(
+        &self,
+        answer: &T,
+        text: impl FnOnce(&T) -> String,
+    ) -> anyhow::Result<()> {
+        say_answer(answer, self.json, text)
     }
 }
 

@@ -9,7 +9,7 @@ use similar::TextDiff;
 
 use super::api::{self, Node};
 use super::documents::{change, text_at};
-use super::output::{complain, say};
+use super::output::{complain, say, say_lines};
 use super::stopped::{decides_on_pods, show_stopped};
 use super::{confirm, input};
 use crate::api::documents::DocumentVersions;
@@ -115,7 +115,7 @@ impl Apply {
         }
         if self.diff {
             let diff = TextDiff::from_lines(old.unwrap_or_default(), new);
-            say(diff.unified_diff().header(&format!("{name} (in force)"), &format!("{name} (new)")));
+            say_lines(diff.unified_diff().header(&format!("{name} (in force)"), &format!("{name} (new)")));
         }
         let removals = old.map(|old| removals::between(old, new)).unwrap_or_default();
         for removal in &removals {

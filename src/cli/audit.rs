@@ -14,7 +14,9 @@ use super::output::{self, complain};
 use crate::api::audit::AuditRecords;
 use crate::audit::Action;
 use crate::documents::access::ANONYMOUS;
+use crate::escape;
 use crate::timestamp::{now, rfc3339};
+use crate::values::name;
 
 /// Search the audit logs of all nodes, and print the newest 1,000 matching requests.
 ///
@@ -65,6 +67,14 @@ impl Audit {
         let answer = api::run(self.query.print(Method::GET, &path, |found: &AuditRecords| table(found)))?;
         if answer.records.is_empty() {
             complain("no records match; nodes with auth = off keep none");
+            // A name of a repository may look like that of a host, too, so this is only a hint.
+            let first = self.repository.as_deref().and_then(|pattern| pattern.split_once('/'));
+            if let Some((host, path)) = first.filter(|(host, _)| name::looks_like_host(host)) {
+                complain(format_args!(
+                    "if {host} is this registry, leave it out: --repository {}",
+                    escape::argument(path)
+                ));
+            }
         }
         if answer.is_cut {
             let newest = answer.records.len();

@@ -12,7 +12,7 @@ use flotilla_storage::data_dir;
 use rustix::fs::{Access, access};
 
 use super::input;
-use super::output::{complain, say};
+use super::output::{complain, say_document};
 use crate::config::{Config, Flags, Loaded, TlsFiles};
 use crate::documents;
 use crate::http::certificate::{CertificateSource, PortCertificate};
@@ -36,7 +36,7 @@ impl CheckConfig {
             Ok(loaded) => loaded,
             Err(exit) => return Ok(exit),
         };
-        say(render(&loaded)?.trim_end());
+        say_document(render(&loaded)?.trim_end());
         let problems = problems(&loaded.config);
         for (key, problem) in &problems {
             complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap_complete::Shell;
 
-use super::output::say;
+use super::output::say_lines;
 
 /// Print a script with which a shell completes commands and options.
 ///
@@ -20,7 +20,7 @@ impl Completions {
         // The generator would panic if standard output were closed.
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut program, "flotilla", &mut script);
-        say(String::from_utf8(script)?.trim_end());
+        say_lines(String::from_utf8(script)?.trim_end());
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -9,7 +9,7 @@ use reqwest::{Method, RequestBuilder, Response};
 use super::api::{self, Node};
 use super::confirm;
 use super::input;
-use super::output::{complain, say, table};
+use super::output::{complain, say, say_document, say_lines, table};
 use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
 use crate::documents::join;
@@ -107,7 +107,7 @@ impl Get {
         let what = self.what.as_deref().map(|what| what.trim_end_matches('/'));
         let texts = api::run(texts(&self.node, what, self.revision))?;
         if texts.is_empty() && matches!(what, Some("settings" | "settings/default")) {
-            say("# No settings have been applied: the defaults are in force.\nkind: settings");
+            say_document("# No settings have been applied: the defaults are in force.\nkind: settings");
             return Ok(());
         }
         ensure!(
@@ -115,7 +115,7 @@ impl Get {
             "there is no document {}; `flotilla history` lists all",
             self.what.unwrap_or_default()
         );
-        say(join(texts).trim_end());
+        say_document(join(texts).trim_end());
         Ok(())
     }
 }
@@ -149,7 +149,7 @@ impl History {
             let document = version.document.to_string();
             table.add_row([&document, &version.revision.to_string(), &version.time, &version.actor, deleted]);
         }
-        say(table);
+        say_lines(table);
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::api::{self, Node};
 use super::input;
-use super::output::{say, table};
+use super::output::{say, say_document, say_lines, table};
 use crate::api::documents::DocumentChanges;
 use crate::api::former::with_kind;
 use crate::api::status::ClusterStatus;
@@ -188,7 +188,7 @@ fn done_at(answer: &Response) -> String {
 
 async fn print(node: &Node, path: &str) -> anyhow::Result<()> {
     let answer = node.send(Method::GET, path, |request| request).await?;
-    say(answer.text().await?.trim_end());
+    say_document(answer.text().await?.trim_end());
     Ok(())
 }
 
@@ -215,7 +215,7 @@ async fn list(node: &Node) -> anyhow::Result<()> {
         let mode = policy.mode.unwrap_or_else(|| "not understood".to_owned());
         table.add_row([policy.name, mode, policy.revision.to_string(), policy.time]);
     }
-    say(table);
+    say_lines(table);
     reasons.into_iter().for_each(say);
     Ok(())
 }
@@ -227,7 +227,7 @@ async fn history(node: &Node, name: &str) -> anyhow::Result<()> {
         let what = if version.document.is_some() { "put" } else { "removed" };
         table.add_row([version.revision.to_string(), version.time, what.to_owned()]);
     }
-    say(table);
+    say_lines(table);
     Ok(())
 }
 
@@ -241,7 +241,7 @@ impl NodeList {
             // All nodes have the same weight today.
             table.add_row([node.name, node.id, role, reachable, node.zone, "1".to_owned(), node.url, state]);
         }
-        say(table);
+        say_lines(table);
         Ok(())
     }
 }

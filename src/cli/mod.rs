@@ -48,7 +48,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::input::EXIT_USAGE;
-use self::output::complain;
+use self::output::{complain, complain_of};
 use crate::values::{pem, url};
 
 /// A highly available OCI registry.
@@ -119,7 +119,7 @@ pub(crate) fn run() -> ExitCode {
     let arguments = Cli::command().try_get_matches().unwrap_or_else(|error| without_login(error).exit());
     let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
     if let Err(error) = password::complete_login(&arguments) {
-        complain(format_args!("{error:#}"));
+        complain_of(&error);
         return ExitCode::from(EXIT_USAGE);
     }
     let done = match cli.command {
@@ -157,7 +157,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Completions(completions) => completions.run(Cli::command()),
     };
     done.unwrap_or_else(|error| {
-        complain(format_args!("{error:#}"));
+        complain_of(&error);
         ExitCode::FAILURE
     })
 }

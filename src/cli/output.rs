@@ -1,12 +1,18 @@
-//! What commands print: lines, tables and errors.
+//! What commands print: lines, tables and errors. No other file prints, so that all foreign text is [`escape`]d.
 
-use std::fmt::Display;
-use std::io::Write as _;
+use std::fmt::{self, Display};
+use std::io::{IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
+use std::path::Path;
 
-use comfy_table::{Table, presets};
+use comfy_table::presets;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
+
+use crate::escape;
+use crate::values::url::without_logins;
 
 /// Returns `1 manifest` or `2 manifests`.
 pub(super) fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -> String {
@@ -15,16 +21,76 @@ pub(super) fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -
 
 /// A table without lines between its cells.
 pub(super) fn table<const N: usize>(heads: [&str; N]) -> Table {
-    let mut table = Table::new();
+    let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(heads);
-    table
+    Table(table)
 }
 
-/// Prints a line to standard output. A closed pipe is ignored, and the command continues. If the line cannot be written
-/// for another reason, such as a full disk, the process exits, because incomplete output must not look complete.
+/// A table in which each row is one line.
+pub(super) struct Table(comfy_table::Table);
+
+impl Table {
+    pub(super) fn add_row(&mut self, cells: impl IntoIterator<Item: Display>) {
+        self.0.add_row(cells.into_iter().map(|cell| escape::line(&cell.to_string()).into_owned()));
+    }
+
+    pub(super) fn add_rows(&mut self, rows: impl Iterator<Item: IntoIterator<Item: Display>>) {
+        rows.for_each(|row| self.add_row(row));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Its text, without spaces at the ends of the lines.
+    pub(super) fn trim_fmt(&self) -> String {
+        self.0.trim_fmt()
+    }
+}
+
+impl Display for Table {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+/// Prints one line to standard output. Line ends in it are escaped.
 pub(super) fn say(line: impl Display) {
-    if let Err(error) = writeln!(std::io::stdout(), "{line}").and_then(|()| std::io::stdout().flush())
+    write_out(&escape::line(&line.to_string()));
+}
+
+/// Prints several lines, such as a table. It cannot tell our line ends from foreign ones: prefer [`say`] and [`say_answer`].
+pub(super) fn say_lines(text: impl Display) {
+    write_out(&escape::lines(&text.to_string()));
+}
+
+/// Prints a document. Files and other programs get its exact bytes.
+pub(super) fn say_document(text: &str) {
+    if std::io::stdout().is_terminal() { say_lines(text) } else { write_out(text) }
+}
+
+/// Prints the answer of a node as JSON, or as the lines that `text` makes of it. `text` only sees escaped fields.
+///
+/// # Errors
+/// The answer cannot be converted to JSON.
+pub(super) fn say_answer<T: Serialize + DeserializeOwned>(
+    answer: &T,
+    as_json: bool,
+    text: impl FnOnce(&T) -> String,
+) -> anyhow::Result<()> {
+    if as_json {
+        say(serde_json::to_string(answer)?);
+    } else {
+        say_lines(text(escape::fields(answer)?.as_ref().unwrap_or(answer)));
+    }
+    Ok(())
+}
+
+/// A closed pipe is ignored, and the command continues. If the text cannot be written for another reason, such as a full
+/// disk, the process exits, because incomplete output must not look complete.
+fn write_out(text: &str) {
+    if let Err(error) = writeln!(std::io::stdout(), "{text}").and_then(|()| std::io::stdout().flush())
         && error.kind() != std::io::ErrorKind::BrokenPipe
     {
         complain(format_args!("cannot write the output: {error}"));
@@ -45,10 +111,35 @@ pub(super) async fn output_closed() {
 
 /// The name under which this program was started, for commands that it suggests.
 pub(super) fn program() -> String {
-    std::env::args().next().unwrap_or_else(|| "flotilla".to_owned())
+    escape::argument(&std::env::args().next().unwrap_or_else(|| "flotilla".to_owned())).into_owned()
 }
 
-/// Prints an error or a warning to standard error, without passwords in URLs.
+/// A path for a command that is suggested.
+pub(super) fn path_argument(path: &Path) -> String {
+    escape::argument(&path.to_string_lossy()).into_owned()
+}
+
+/// Prints a warning or a note as one line to standard error, without passwords in URLs.
 pub(super) fn complain(line: impl Display) {
-    let _ = writeln!(std::io::stderr(), "flotilla: {}", crate::values::url::without_logins(&line.to_string()));
+    progress(format_args!("flotilla: {}", without_logins(&line.to_string())));
+}
+
+/// Prints why a command has failed. Some errors quote a file or a log. Their further lines are indented, so that none can
+/// pass for a message of its own.
+pub(super) fn complain_of(error: &anyhow::Error) {
+    let text = format!("{error:#}");
+    let text = without_logins(&text);
+    for (number, line) in text.trim_end().split('\n').enumerate() {
+        progress(format_args!("{}{line}", if number == 0 { "flotilla: " } else { "    " }));
+    }
+}
+
+/// Prints one line to standard error. The command continues even if that is closed.
+pub(super) fn progress(line: impl Display) {
+    let _ = writeln!(std::io::stderr(), "{}", escape::line(&line.to_string()));
+}
+
+/// Prints a question to standard error, and leaves the cursor after it.
+pub(super) fn prompt(question: impl Display) {
+    let _ = write!(std::io::stderr(), "{} ", escape::line(&question.to_string()));
 }

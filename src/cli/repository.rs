@@ -1,6 +1,6 @@
 //! `flotilla repository`: lists repositories with their sizes, and deletes them.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use anyhow::ensure;
@@ -10,7 +10,7 @@ use reqwest::Method;
 
 use super::api::{self, Query};
 use super::documents::texts;
-use super::output::{complain, table};
+use super::output::{complain, prompt, table};
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 use crate::documents::signer::Signer;
 use crate::values::name;
@@ -88,9 +88,7 @@ impl Delete {
 
 fn is_confirmed(name: &RepositoryName) -> anyhow::Result<bool> {
     ensure!(std::io::stdin().is_terminal(), "Use --yes to delete {name} with all its images");
-    let mut out = std::io::stderr();
-    write!(out, "This deletes {name} with all its images. Type its name to confirm: ")?;
-    out.flush()?;
+    prompt(format_args!("This deletes {name} with all its images. Type its name to confirm:"));
     let mut typed = String::new();
     std::io::stdin().read_line(&mut typed)?;
     Ok(typed.trim() == name.as_str())

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::api::SECRET_FILE;
-use super::output::say;
+use super::output::say_lines;
 use crate::secret;
 
 /// Create a cluster secret, which the nodes use to trust each other.
@@ -39,14 +39,14 @@ pub(super) struct Ca {
 impl SecretCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let Self::New(New { names }) = self;
-        say(secret::generate(&names)?.trim_end());
+        say_lines(secret::generate(&names)?.trim_end());
         Ok(ExitCode::SUCCESS)
     }
 }
 
 impl Ca {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        say(secret::read(&self.secret_file)?.authority);
+        say_lines(secret::read(&self.secret_file)?.authority);
         Ok(ExitCode::SUCCESS)
     }
 }

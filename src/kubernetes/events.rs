@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::escape;
 use crate::problems::{Problem, ProblemKind};
 
 /// How long a drain may move no blobs before it counts as stuck.
@@ -19,11 +20,11 @@ pub(crate) struct Notice {
 
 impl Notice {
     pub(crate) fn normal(reason: &str, message: String) -> Self {
-        Self { reason: reason.to_owned(), message, is_warning: false }
+        Self { reason: reason.to_owned(), message: escape::line(&message).into_owned(), is_warning: false }
     }
 
     pub(crate) fn warning(reason: &str, message: String) -> Self {
-        Self { reason: reason.to_owned(), message, is_warning: true }
+        Self { is_warning: true, ..Self::normal(reason, message) }
     }
 }
 
@@ -171,6 +172,14 @@ mod tests {
         seen.without_pod = without_pod;
         assert_eq!(reasons(&mut watch, &seen, now), [""; 0]);
         assert_eq!(reasons(&mut watch, &seen, now), ["MembersWithoutPods"], "again");
+    }
+
+    #[test]
+    fn the_words_of_an_upstream_are_escaped() {
+        let problems = vec![Problem::new(ProblemKind::UpstreamFailing, "", "a\n\u{202e}b", "Wait")];
+        let notices =
+            Watch::default().notice(ClusterView { leads: true, problems, ..ClusterView::default() }, Instant::now());
+        assert_eq!(notices[1].message, r"a\n\u202eb. Wait");
     }
 
     #[test]

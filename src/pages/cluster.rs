@@ -97,13 +97,14 @@ fn problem(problem: &Problem, now_ms: u64) -> Markup {
     html! {
         div.verdict.problem.(if problem.degrades && !problem.is(ProblemKind::CopiesUnchecked) { "bad" } else { "warning" }) {
             small { (problem.name) @if let Some(since) = since { ", began " (ago(now_ms, since.as_millis() as u64)) } }
-            p { strong { (with_code(&problem.to_string())) "." } }
+            // The message may quote an upstream, which must not be able to suggest a command.
+            p { strong { (problem) "." } }
             p { (with_code(&problem.remedy)) "." }
         }
     }
 }
 
-/// A text whose commands are in backticks.
+/// A text of our own, whose commands are in backticks.
 fn with_code(text: &str) -> Markup {
     html! { @for (number, part) in text.split('`').enumerate() { @if number % 2 == 1 { code { (part) } } @else { (part) } } }
 }

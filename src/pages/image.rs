@@ -17,6 +17,7 @@ use super::{Live, Page, address, ago, by, capitalized, container, host, is_plain
 use crate::access::Client;
 use crate::admission::Admission;
 use crate::documents::access::Permission;
+use crate::escape;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::client;
 use crate::http::view::{Repository, View};
@@ -96,9 +97,11 @@ impl Artifact {
     /// The command that pulls it.
     pub(super) fn pull(self, name: &str, is_plain: bool) -> String {
         let plain = |flag| if is_plain { flag } else { "" };
+        let url = format!("oci://{name}");
+        let (name, url) = (escape::argument(name), escape::argument(&url));
         match self {
             Self::Image => format!("docker pull {name}"),
-            Self::Chart => format!("helm pull {}oci://{name}", plain("--plain-http ")),
+            Self::Chart => format!("helm pull {}{url}", plain("--plain-http ")),
             Self::Files => format!("oras pull {}{name}", plain("--plain-http ")),
             Self::Other => format!("oras copy {}{name} --to-oci-layout copy", plain("--from-plain-http ")),
         }
@@ -516,7 +519,7 @@ fn versions(
                     a href={ (address(repository, digest)) "&with=" (tag) } { "with the current image" }
                 } }
                 @if may_restore { td.command { @if version.digest.is_some_and(|digest| history[0].1.digest != Some(digest)) {
-                    code { "flotilla tag rollback " (repository) ":" (tag) " --to " (revision) " --url " (url) }
+                    code { "flotilla tag rollback " (repository) ":" (tag) " --to " (revision) " --url " (escape::argument(url)) }
                 } } }
             } } }
         } }

@@ -23,11 +23,13 @@ use actix_web::middleware::{Compress, Next};
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse, web};
 use flotilla_storage::{Algorithm, Digest};
 use maud::{DOCTYPE, Markup, html};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::access::Client;
 use crate::blocking::blocking;
 use crate::documents::access::Permission;
+use crate::escape;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::guard::{Guard, PAGE_CHALLENGE};
@@ -45,6 +47,9 @@ const SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 
 const NOW: u64 = u64::MAX - 1;
 
 const HTML: &str = "text/html; charset=utf-8";
+
+/// The characters of a name that are encoded in a query.
+const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b':');
 
 /// How many characters of a label, a command or an annotation are shown.
 const TEXT_MAX: usize = 300;
@@ -161,8 +166,7 @@ impl Page<'_> {
             }
             (content)
         };
-        let markup = layout(self.title, self.live, Some(self.client), &content);
-        HttpResponse::Ok().content_type(HTML).body(markup.into_string())
+        HttpResponse::Ok().content_type(HTML).body(layout(self.title, self.live, Some(self.client), &content))
     }
 }
 
@@ -182,7 +186,7 @@ fn navigation(client: &Client, title: &str) -> Markup {
                 a href=(path) aria-current=[(*name == title).then_some("page")] { (name) }
             }
             @if !client.is_anonymous() && !client.name().is_empty() {
-                a.user href={ "/login?not=" (client.name()) } title="Log in as somebody else" { (client.name()) }
+                a.user href={ "/login?not=" (utf8_percent_encode(client.name(), IN_QUERY)) } title="Log in as somebody else" { (client.name()) }
             } @else if !client.may(Permission::Admin, None) {
                 a.user href="/login" { "Log in" }
             }
@@ -190,7 +194,7 @@ fn navigation(client: &Client, title: &str) -> Markup {
     }
 }
 
-fn layout(title: &str, live: Live<'_>, client: Option<&Client>, content: &Markup) -> Markup {
+fn layout(title: &str, live: Live<'_>, client: Option<&Client>, content: &Markup) -> String {
     // Anonymous clients may not watch.
     let may_watch = client.is_some_and(|client| !client.is_anonymous() || client.may(Permission::Admin, None));
     let (watch, since) = match live {
@@ -203,7 +207,7 @@ fn layout(title: &str, live: Live<'_>, client: Option<&Client>, content: &Markup
         Live::Images { .. } => Some(rarely),
         Live::No => None,
     };
-    html! {
+    let page = html! {
         (DOCTYPE)
         html lang="en" {
             head {
@@ -219,7 +223,8 @@ fn layout(title: &str, live: Live<'_>, client: Option<&Client>, content: &Markup
                 main { (content) }
             }
         }
-    }
+    };
+    escape::lines(&page.into_string()).into_owned()
 }
 
 /// The middleware for pages: their security policy, and errors that people can read.
@@ -271,7 +276,7 @@ pub(crate) async fn finish(
         }
     };
     let page = layout(title, Live::No, client(&request).ok().as_deref(), &content);
-    let mut answer = answer.set_body(BoxBody::new(page.into_string()));
+    let mut answer = answer.set_body(BoxBody::new(page));
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(HTML));
     answer.headers_mut().remove(CONTENT_ENCODING);
     Ok(ServiceResponse::new(request, answer).map_into_right_body())

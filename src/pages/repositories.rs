@@ -17,6 +17,7 @@ use crate::api::cluster;
 use crate::api::repositories::{SizedRepository, Sort, first_by};
 use crate::api::status::Verdict;
 use crate::documents::access::Permission;
+use crate::escape;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
@@ -139,9 +140,9 @@ fn first_push(host: &str, client: &Client, plain: bool) -> Markup {
     html! {
         p { "There are no images yet. Push one:" }
         pre { code {
-            @if !client.name().is_empty() { "skopeo login " @if plain { "--tls-verify=false " } (host) "\n" }
+            @if !client.name().is_empty() { "skopeo login " @if plain { "--tls-verify=false " } (escape::argument(host)) "\n" }
             "skopeo copy " @if plain { "--dest-tls-verify=false " }
-            "docker://docker.io/" (FIRST) " docker://" (host) "/" (FIRST)
+            "docker://docker.io/" (FIRST) " " (escape::argument(&format!("docker://{host}/{FIRST}")))
         } }
     }
 }

@@ -169,6 +169,26 @@ fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() ->
     Ok(())
 }
 
+/// Otherwise, a new command could print the control characters of a pod or an upstream.
+#[test]
+fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
+    // The records of the audit log, the output of the drill's own command, one fixed sentence, and the log.
+    let accepted = ["audit", "cli/drill/run", "cli/output", "lib", "log"];
+    let prints = |code: &str| {
+        let code = code.replace("().is_terminal()", "");
+        ["print!(", "println!(", "io::stdout()", "io::stderr()", "(stdout()", "(stderr()", "comfy_table"]
+            .iter()
+            .any(|way| code.contains(way))
+    };
+    let modules = modules("src")?;
+    let found: Vec<_> = modules.iter().filter(|(_, code)| prints(code)).map(|(module, _)| module.join("/")).collect();
+    ensure!(found == accepted, "print with src/cli/output.rs instead: {found:?}");
+    let is_cut = |line: &&str| (line.contains("say(") || line.contains("complain(")) && line.contains("\\n");
+    let cut: Vec<_> = modules.values().flat_map(|code| code.lines()).filter(is_cut).collect();
+    ensure!(cut.is_empty(), "these functions print one line, and would escape the line end: {cut:?}");
+    Ok(())
+}
+
 #[test]
 fn a_circle_inside_a_folder_is_found() {
     let file = |name: &str, code: &str| (vec!["oci".to_owned(), name.to_owned()], code.to_owned());

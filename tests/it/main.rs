@@ -31,6 +31,7 @@ mod errors;
 mod failover;
 mod fairness;
 mod fixture;
+mod foreign_text;
 mod full_disk;
 mod garbage;
 mod guard;

@@ -15,6 +15,7 @@ use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
 use crate::fixture::{RUNTIME, SOON, command, push_index, push_index_of, push_small, succeeds, tags_of};
+use crate::foreign_text::{AWKWARD, ESCAPED, is_escaped};
 use crate::problems::Views;
 use crate::stand_in::{Proxy, on_registries_with, status};
 use crate::upstreams::settings;
@@ -131,6 +132,14 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
             !done && said.contains("hub.example/second:v1 was not stored") && said.contains("2 of 3 images"),
             "{said}"
         );
+
+        // Only `kubectl run` checks the name of an image. The API server does not.
+        kubectl(&format!("set image pod/pushed pushed={AWKWARD}")).await?;
+        until_ok(SOON, "the pod is listed", async || is_escaped(&succeeds(cluster, &["running"]).await?, ESCAPED))
+            .await?;
+        let policy = cluster.folder().join("policy.yaml");
+        std::fs::write(&policy, NO_LATEST)?;
+        is_escaped(&succeeds(cluster, &["apply", "-f", &policy.display().to_string()]).await?, ESCAPED)?;
         Ok(())
     })
 }

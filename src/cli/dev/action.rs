@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::output::program;
+use crate::cli::output::{path_argument, program};
 
 /// The actions on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
@@ -27,5 +27,5 @@ pub(super) enum NodeAction {
 /// The command line for an action on a node.
 pub(super) fn command(dir: &Path, action: NodeAction, name: &str) -> String {
     let action = format!("{action:?}").to_lowercase();
-    format!("{} dev node {action} {name} --data-dir {}", program(), dir.display())
+    format!("{} dev node {action} {name} --data-dir {}", program(), path_argument(dir))
 }

@@ -14,7 +14,7 @@ use super::action::{NodeAction, command};
 use super::fleet::{Fleet, READY_WITHIN};
 use super::home;
 use super::process::LocalNode;
-use crate::cli::output::{complain, say};
+use crate::cli::output::{complain, say, say_lines};
 use crate::timestamp::duration;
 
 const MAX_LINE_BYTES: u64 = 64 * 1024;
@@ -57,7 +57,7 @@ pub(super) async fn ask(
     if !answer.ok {
         bail!("{}", answer.message);
     }
-    say(answer.message);
+    say_lines(answer.message);
     Ok(())
 }
 
@@ -92,7 +92,7 @@ async fn answer(stream: UnixStream, fleet: &Fleet) -> anyhow::Result<()> {
         Ok(message) => ControlResponse { ok: true, message },
         Err(error) => ControlResponse { ok: false, message: format!("{error:#}") },
     };
-    say(&answer.message);
+    say_lines(&answer.message);
     Ok(stream.write_all(line(&answer)?.as_bytes()).await?)
 }
 

@@ -13,7 +13,7 @@ use super::home::{DescribedNode, Description, Home};
 use super::process::{LocalNode, is_free};
 use crate::api::status::ClusterStatus;
 use crate::cli;
-use crate::cli::output::{complain, say};
+use crate::cli::output::{complain, complain_of, say};
 
 /// How long a node may take to report the state of the cluster.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -212,7 +212,7 @@ impl Fleet {
         for node in order {
             match node.stop().await {
                 Ok(end) => say(format_args!("{} stopped ({end})", node.name)),
-                Err(error) => complain(format_args!("{error:#}")),
+                Err(error) => complain_of(&error),
             }
         }
     }
@@ -222,7 +222,7 @@ impl Fleet {
             if node.pid().is_some()
                 && let Err(error) = node.kill().await
             {
-                complain(format_args!("{error:#}"));
+                complain_of(&error);
             }
         }
     }

@@ -10,7 +10,7 @@ use flotilla_storage::durable_file;
 use serde::{Deserialize, Serialize};
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::cli::output::complain;
+use crate::cli::output::{complain, path_argument};
 use crate::secret;
 
 const DEFAULT_NODES: u16 = 3;
@@ -148,9 +148,10 @@ pub(super) async fn connect(dir: &Path) -> anyhow::Result<UnixStream> {
     let connected = async { UnixStream::connect(socket_path(&File::open(dir)?)).await };
     let nobody = || {
         format!(
-            "no cluster is running in {0}: start it with `flotilla dev --data-dir {0}`, or specify another \
+            "no cluster is running in {}: start it with `flotilla dev --data-dir {}`, or specify another \
              directory with --data-dir",
-            dir.display()
+            dir.display(),
+            path_argument(dir)
         )
     };
     connected.await.map_err(|_: std::io::Error| anyhow::anyhow!(nobody()))

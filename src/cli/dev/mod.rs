@@ -23,7 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::action::NodeAction;
 use self::fleet::{Fleet, READY_WITHIN};
 use self::home::Home;
-use super::output::{output_closed, program, say};
+use super::output::{output_closed, path_argument, program, say};
 
 /// The maximum of `--for`.
 const AWAY_MAX: Duration = Duration::from_secs(300);
@@ -183,14 +183,20 @@ async fn introduce(fleet: &Fleet, with_demo: bool) {
     let image = format!("{repository}:{}", demo::TAG);
     if fleet.auth {
         let (secret, url) = (fleet.home.secret_file(), &fleet.nodes[0].url);
-        say("\nClients must log in. Create the first user, then log in with the password that this prints:");
-        say(format_args!("  {} user add admin --admin --url {url} --secret-file {}", program(), secret.display()));
+        say("");
+        say("Clients must log in. Create the first user, then log in with the password that this prints:");
+        say(format_args!(
+            "  {} user add admin --admin --url {url} --secret-file {}",
+            program(),
+            path_argument(&secret)
+        ));
         say(format_args!("  docker login -u admin {first}"));
         say(format_args!("  open {url} in a browser"));
         say("Press Ctrl-C to stop all nodes. Their data is kept.");
         return;
     }
-    say("\nEveryone may do everything here; --auth makes clients log in. Try next (with any node):");
+    say("");
+    say("Everyone may do everything here; --auth makes clients log in. Try next (with any node):");
     if !with_demo {
         say(format_args!("  docker pull alpine && docker tag alpine {first}/{image} && docker push {first}/{image}"));
     }

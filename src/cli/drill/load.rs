@@ -2,7 +2,6 @@
 //! `--through-url`, they do not wait for an operation to end before they start the next.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -21,6 +20,7 @@ use super::figures::{Figures, OperationKind, Phase};
 use super::ledger::{Ledger, Pushed};
 use super::moving_tag::MovingTag;
 use super::requests::RequestTally;
+use crate::cli::output::progress;
 
 const PUSHERS: usize = 4;
 const PULLERS: usize = 3;
@@ -99,8 +99,7 @@ impl Rehearsal {
 
     /// Prints the progress to standard error, because standard output is for the report.
     pub(super) fn note(&self, what: impl std::fmt::Display) {
-        // The drill continues even if standard error is closed.
-        let _ = writeln!(std::io::stderr(), "{:7.2} s  {what}", self.now().as_secs_f64());
+        progress(format_args!("{:7.2} s  {what}", self.now().as_secs_f64()));
     }
 
     /// Starts the next phase.

@@ -27,7 +27,7 @@ use reqwest::Url;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::output::{complain, say};
+use super::output::{complain_of, say, say_lines};
 use crate::kubernetes::mirrors::MirrorObjects;
 use crate::values::{registry_host, text, url};
 use containerd::Containerd;
@@ -136,14 +136,14 @@ impl NodeSetup {
             return self.undo(&mut installer, |registry| self.registries.contains(registry));
         }
         let containerd = self.set_up(runtime, &MirrorObjects::default(), &mut Effect::of_single_run(), &mut installer);
-        let containerd = containerd.map(say);
+        let containerd = containerd.map(say_lines);
         if self.credentials_for.is_empty() {
             return containerd;
         }
         // The provider also works with other runtimes.
-        let provider = installer.install(&self.credentials_for).map(say);
+        let provider = installer.install(&self.credentials_for).map(say_lines);
         if let (Err(error), Err(_)) = (&containerd, &provider) {
-            complain(format_args!("{error:#}"));
+            complain_of(error);
         }
         provider.and(containerd)
     }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::effect::Effect;
 use super::installer::Installer;
 use super::{NodeSetup, status};
-use crate::cli::output::say;
+use crate::cli::output::{say, say_lines};
 use crate::kubernetes::mirrors::{MirrorObjects, MirrorWatch, Seen};
 
 /// How often to look for changes on the machine.
@@ -52,7 +52,7 @@ impl NodeSetup {
             ];
             let now = lines.into_iter().filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n");
             if now != told {
-                say(&now);
+                say_lines(&now);
                 told = now;
             }
             if runtime.block_on(is_stopped(&mut terminate, watch.as_mut())) {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 use crate::admission::cases::{Case, RESPONSE};
-use crate::cli::output::say;
+use crate::cli::output::{say, say_lines};
 
 /// Run test cases: directories with policy.yaml, state.txt, request.json and the expected response.json. Needs no node.
 #[derive(Debug, clap::Args)]
@@ -30,7 +30,7 @@ impl Test {
             match played(folder, self.update) {
                 Ok(result) => say(format_args!("{result:8}{name}")),
                 Err(error) => {
-                    say(format_args!("FAILED  {name}: {error:#}"));
+                    say_lines(format_args!("FAILED  {name}: {error:#}"));
                     failed += 1;
                 }
             }

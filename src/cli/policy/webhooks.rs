@@ -8,7 +8,7 @@ use reqwest::Url;
 use crate::admission::configuration::{Target, configurations};
 use crate::cli::api::Node;
 use crate::cli::documents::texts;
-use crate::cli::output::say;
+use crate::cli::output::say_lines;
 use crate::documents::settings::Settings;
 use crate::documents::yaml;
 use crate::values::pem;
@@ -70,7 +70,7 @@ impl Webhooks {
         let target = Target { namespace, excluded, service, port, url, authority };
         let (mutating, validating) = configurations(&target, settings.workloads.keys().map(String::as_str));
         let documents = [serde_saphyr::to_string(&mutating)?, serde_saphyr::to_string(&validating)?];
-        say(documents.map(|document| document.trim_end().to_owned()).join("\n---\n"));
+        say_lines(documents.map(|document| document.trim_end().to_owned()).join("\n---\n"));
         Ok(())
     }
 }
