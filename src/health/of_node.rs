@@ -153,7 +153,7 @@ fn admission(node: &Node) -> Option<Problem> {
 fn running_images(node: &Node) -> Option<Problem> {
     let reason = node.upkeep.why_running_images_are_unprotected()?;
     let message = format!("retention and eviction may delete images that run in Kubernetes, because {reason}");
-    let remedy = "Give the node an account that may list pods and workloads in all namespaces (docs/running.md)";
+    let remedy = "Give the node an account that may list pods and workloads in all namespaces (docs/running-images.md)";
     Some(Problem::new(ProblemKind::RunningImagesUnprotected, &node.config.name, message, remedy))
 }
 
@@ -224,7 +224,7 @@ pub(crate) fn certificate_name(config: &Config, certificate: &PortCertificate) -
         // A host name without a domain is among the defaults, and nobody has asked for it.
         None => (
             config.tls.names.iter().filter(|name| name.contains('.')).cloned().collect(),
-            "The cluster's authority may not issue it. Correct `tls.names`, or replace the authority (docs/peers.md)",
+            "The cluster's authority may not issue it. Correct `tls.names`, or replace the authority (docs/cluster-secret.md)",
         ),
     };
     names.retain(|name| !certificate.is_valid_for(&name.replace('*', "any")));

@@ -1,4 +1,4 @@
-//! How nodes recognise each other: every node of a cluster has the same secret file (docs/peers.md).
+//! How nodes recognise each other: every node of a cluster has the same secret file (docs/cluster-secret.md).
 //!
 //! [`mod@file`] reads the file and derives a key from each of its lines. [`tls`] presents the first key to other nodes
 //! and accepts all of them. This module reloads the file if it changes while the node runs. Anyone with the secret is

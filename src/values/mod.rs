@@ -1,5 +1,5 @@
 //! One reader for each kind of value that people write. Files, environment variables, options, documents and requests all
-//! use these (docs/values.md).
+//! use these (docs/value-formats.md).
 //!
 //! `parse` reads everything that any release has accepted, with the same meaning. `check` is for new text: it refuses what
 //! can have no effect or is probably a mistake, and says what to write instead.
