@@ -143,9 +143,9 @@ enum Scenario {
         /// The program, built with `--features planted-bugs`.
         program: PathBuf,
     },
-    /// Something else fills the disks to the last byte (C45): pulls continue, and pushes do once there is space.
+    /// Something else fills the disks to the last byte: pulls continue, and pushes do once there is space.
     FullDisk,
-    /// Nodes with wrong addresses, copied, foreign and removed data directories (C43, C44); last copies; growth.
+    /// Nodes with wrong addresses, copied, foreign and removed data directories; last copies; growth.
     Membership,
     /// Strangers are refused with the reason, and the cluster secret is rotated under load.
     Peers,

@@ -76,7 +76,7 @@ async fn of_two_who_race_for_a_tag_exactly_one_wins() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: `make chaos` runs the long form"]
-async fn c25_a_push_that_races_with_collection_keeps_its_blobs_or_is_told() -> anyhow::Result<()> {
+async fn a_push_that_races_with_collection_keeps_its_blobs_or_is_told() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
     scenarios::garbage(200, false, seed()).await
 }
@@ -94,7 +94,7 @@ async fn reviews_are_answered_alike_and_in_time_while_the_leader_is_killed() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn c45_full_disks_serve_pulls_and_recover_by_themselves() -> anyhow::Result<()> {
+async fn full_disks_serve_pulls_and_recover_by_themselves() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
     enclosed("full-disk").await
 }

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn c28_scopes_are_read_in_any_form_and_order() {
+    fn scopes_are_read_in_any_form_and_order() {
         let many = ["repository:a/b:push,pull", "repository:a/b:delete", "repository:c/d:pull"];
         let scopes = Scopes::parse(many.into_iter());
         assert_eq!(scopes, Scopes::parse([&*many.join(" ")].into_iter()));
@@ -263,9 +263,8 @@ mod tests {
         assert!(!self::claims("robot:ci").is_from(b"", &secret), "a token of release 0.11");
     }
 
-    /// C30
     #[test]
-    fn c30_a_small_difference_between_clocks_is_accepted() {
+    fn a_small_difference_between_clocks_is_accepted() {
         let secret = secret();
         let token = claims("user:alice").sign(&secret);
         let verify = |now| Claims::verify(&token, &secret, Uuid::from_u128(1), now).is_some();

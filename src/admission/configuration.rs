@@ -143,9 +143,9 @@ mod tests {
         assert_eq!(documents, written(&[]));
     }
 
-    /// C42: the registry must be able to start while no node is running.
+    /// The registry must be able to start while no node is running.
     #[test]
-    fn c42_what_the_registry_needs_is_left_out_by_the_configuration_itself() {
+    fn what_the_registry_needs_is_left_out_by_the_configuration_itself() {
         for (configuration, policy) in written(&["argoproj.io/rollouts"]).iter().zip(["Ignore", "Fail"]) {
             let webhook = &configuration["webhooks"][0];
             assert_eq!(webhook["failurePolicy"], policy);

@@ -373,9 +373,8 @@ mod tests {
         parse(document).unwrap().images.into_iter().map(|image| format!("{}={}", image.field, image.text)).collect()
     }
 
-    /// C41
     #[test]
-    fn c41_every_workload_that_carries_a_pod_template_is_looked_into() {
+    fn every_workload_that_carries_a_pod_template_is_looked_into() {
         let template = || json!({ "spec": { "containers": [{ "name": "c", "image": "a" }] } });
         for (group, resource, object, field) in [
             ("apps", "deployments", json!({ "spec": { "template": template() } }), "spec.template.spec"),
@@ -463,9 +462,8 @@ mod tests {
         assert!(kept("apps", "deployments", "a:v1@sha256:0", "a:v1").is_empty());
     }
 
-    /// C40
     #[test]
-    fn c40_requests_without_an_object_have_nothing_to_judge() {
+    fn requests_without_an_object_have_nothing_to_judge() {
         for (resource, operation) in [
             (("", "pods", None), "DELETE"),
             (("", "pods", Some("exec")), "CONNECT"),

@@ -150,9 +150,8 @@ mod tests {
         ImageReference::parse(text).map_or_else(|error| format!("refused: {error}"), |parsed| parsed.to_string())
     }
 
-    /// C38
     #[test]
-    fn c38_the_many_names_of_docker_hub_are_one() {
+    fn the_many_names_of_docker_hub_are_one() {
         for text in [
             "nginx",
             "nginx:latest",

@@ -288,7 +288,7 @@ impl Guard {
         if &**client.name() == OPERATOR {
             self.check_password_is_private(connection)?;
         }
-        // Clients choose how to log in by these responses, so they are the same where anonymous clients may pull (C29).
+        // Clients choose how to log in by these responses, so they are the same where anonymous clients may pull.
         let is_general =
             repository.is_none() && matches!(needed, None | Some(Permission::Pull)) && !is_page(request.path());
         if is_general && client.is_anonymous() && !client.has_token() {

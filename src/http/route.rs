@@ -328,7 +328,6 @@ mod tests {
         assert_eq!(parsed("/api/v1/nodes/n1/drain").unwrap().resource().allow(), "PUT, DELETE");
     }
 
-    /// C47
     #[test]
     fn repositories_may_be_called_like_endpoints() {
         for text in [

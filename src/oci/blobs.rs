@@ -63,7 +63,7 @@ pub(crate) async fn delete(oci: &Oci, repository: &Repository, digest: &str) -> 
 /// The `mount` of `POST /v2/<name>/blobs/uploads/?mount=<digest>[&from=<name>]`; `None` if the client has to upload the
 /// blob.
 ///
-/// A mount is an optimisation. If anything is wrong with it, the client gets an upload session, as it expects (C15).
+/// A mount is an optimisation. If anything is wrong with it, the client gets an upload session, as it expects.
 pub(crate) async fn mount(
     oci: &Oci,
     request: &HttpRequest,
@@ -91,7 +91,7 @@ pub(crate) async fn mount(
         }
         return Ok(Some(mounted(repository, &digest, held.revision)));
     }
-    // Otherwise, anyone could get a blob of any repository by its digest (C16).
+    // Otherwise, anyone could get a blob of any repository by its digest.
     let source = from.clone().and_then(|from| view.repository(from));
     if source.is_none() && !view.client().is_unrestricted() {
         return Ok(None);

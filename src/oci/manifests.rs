@@ -39,7 +39,7 @@ const EXAMINE_INLINE_MAX: usize = 128 * 1024;
 
 /// `GET` and `HEAD /v2/<name>/manifests/<reference>`
 ///
-/// `Accept` is ignored, because a reference names one document (C09).
+/// `Accept` is ignored, because a reference names one document.
 pub(crate) async fn get(
     oci: &Oci,
     request: &HttpRequest,

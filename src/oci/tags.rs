@@ -136,7 +136,6 @@ mod tests {
         Page::of(&request).ok().map(|page| (page.limit, page.after))
     }
 
-    /// C17
     #[test]
     fn odd_values_of_n() {
         assert_eq!(page(""), Some((PAGE_MAX, None)));
@@ -154,7 +153,6 @@ mod tests {
         assert_eq!(page("?last="), Some((PAGE_MAX, Some(String::new()))));
     }
 
-    /// C19, C33
     #[test]
     fn links_are_paths_and_encoded() {
         assert_eq!(next("/v2/_catalog", 2, "a/b~c_d"), "</v2/_catalog?n=2&last=a%2Fb~c_d>; rel=\"next\"");

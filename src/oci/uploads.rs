@@ -212,8 +212,7 @@ async fn repeated(
     Ok(created(repository, &digest, revision))
 }
 
-/// The `digest` parameter. Two of them are always refused: they contradict each other, or the client made a mistake
-/// (C14).
+/// The `digest` parameter. Two of them are always refused: they contradict each other, or the client made a mistake.
 fn digest(request: &HttpRequest) -> Result<Option<Digest>, HttpError> {
     match query_all(request, "digest").as_slice() {
         [] => Ok(None),
@@ -243,7 +242,7 @@ fn progress(status: StatusCode, session: &Session) -> HttpResponse {
 }
 
 fn session_headers(session: &Session) -> [(HeaderName, HeaderValue); 3] {
-    // Always a path, so that no proxy, port or scheme in it can be wrong (C33).
+    // Always a path, so that no proxy, port or scheme in it can be wrong.
     let location = format!("/v2/{}/blobs/uploads/{}", session.repository(), session.id());
     [
         (LOCATION, checked(location)),
@@ -252,7 +251,7 @@ fn session_headers(session: &Session) -> [(HeaderName, HeaderValue); 3] {
     ]
 }
 
-/// `0-<last>`. This form cannot express «nothing», so all registries send `0-0` in that case (C10).
+/// `0-<last>`. This form cannot express «nothing», so all registries send `0-0` in that case.
 fn inclusive(offset: u64) -> String {
     format!("0-{}", offset.saturating_sub(1))
 }
@@ -313,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn c14_one_digest_in_any_encoding_and_only_one() {
+    fn one_digest_in_any_encoding_and_only_one() {
         let hex = "0".repeat(64);
         let plain = request(&format!("/u?digest=sha256:{hex}"));
         let encoded = request(&format!("/u?_state=x&digest=sha256%3A{hex}"));
@@ -324,14 +323,14 @@ mod tests {
     }
 
     #[test]
-    fn c06_algorithms_are_announced_by_name() {
+    fn algorithms_are_announced_by_name() {
         assert_eq!(announced_algorithm(&request("/u")).unwrap(), None);
         assert_eq!(announced_algorithm(&request("/u?digest-algorithm=sha512")).unwrap(), Some(Algorithm::Sha512));
         assert!(announced_algorithm(&request("/u?digest-algorithm=md5")).is_err());
     }
 
     #[test]
-    fn c13_a_chunk_must_begin_at_the_offset_and_have_its_length() {
+    fn a_chunk_must_begin_at_the_offset_and_have_its_length() {
         let chunk = |range: &str, length: u64| {
             let request = TestRequest::default().insert_header((CONTENT_RANGE, range));
             request.insert_header((CONTENT_LENGTH, length.to_string())).to_http_request()

@@ -108,9 +108,9 @@ fn pods_are_judged_and_pinned_by_every_node() -> Result<()> {
     })
 }
 
-/// C46, and the same for the authority of the callers.
+/// The same holds for the authority of the callers.
 #[test]
-fn c46_certificates_that_change_on_disk_serve_new_connections() -> Result<()> {
+fn certificates_that_change_on_disk_serve_new_connections() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let caller = Files::make(&folder.path().join("caller"))?;
     let authority = caller.authority.display().to_string();
@@ -243,7 +243,7 @@ fn the_strict_deny_without_a_quorum() -> Result<()> {
         let explained = each(cluster)[0].get("/api/v1/admission/explain?image=nginx&namespace=dev").await?;
         let explained = explained.expect(&[200])?.json();
         ensure!(explained["allowed"] == false && explained["stale"] == true, "{explained}");
-        // C40: what has no image to judge goes on.
+        // What has no image to judge goes on.
         let mut deletion = fine;
         deletion["request"]["operation"] = "DELETE".into();
         deletion["request"]["object"] = Value::Null;

@@ -19,7 +19,7 @@ use crate::fixture::{
 };
 
 #[test]
-fn c34_every_request_of_an_upload_meets_another_node() -> Result<()> {
+fn every_request_of_an_upload_meets_another_node() -> Result<()> {
     on_cluster(async |cluster| {
         let clients = each(cluster);
         for first in 0..3 {
@@ -54,7 +54,7 @@ fn c34_every_request_of_an_upload_meets_another_node() -> Result<()> {
 }
 
 #[test]
-fn c34_the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> Result<()> {
+fn the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> Result<()> {
     on_own_cluster(async |cluster| {
         let clients = each(cluster);
         let bytes = random_bytes(&mut rand::rng(), 40_000);
@@ -90,7 +90,7 @@ fn c34_the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> 
 }
 
 #[test]
-fn c36_many_clients_push_the_same_blob_at_the_same_moment() -> Result<()> {
+fn many_clients_push_the_same_blob_at_the_same_moment() -> Result<()> {
     on_own_cluster(async |cluster| {
         const CLIENTS: usize = 8;
         const SIZE_BYTES: usize = 20 << 20;

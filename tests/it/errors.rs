@@ -9,7 +9,7 @@ use chaos_tests::image::{Image, OCI_MANIFEST, sha256};
 use crate::fixture::{each, is_error, on_cluster, push_small, tags_of, want};
 
 #[test]
-fn c31_errors_are_json_that_clients_can_read() -> Result<()> {
+fn errors_are_json_that_clients_can_read() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c31/app";
         push_small(cluster, repository, "v1").await?;
@@ -42,7 +42,7 @@ fn c31_errors_are_json_that_clients_can_read() -> Result<()> {
 }
 
 #[test]
-fn c33_addresses_in_answers_lead_back_through_the_proxy() -> Result<()> {
+fn addresses_in_answers_lead_back_through_the_proxy() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c33/app";
         let (image, _) = push_small(cluster, repository, "a").await?;
@@ -80,7 +80,7 @@ fn c33_addresses_in_answers_lead_back_through_the_proxy() -> Result<()> {
 }
 
 #[test]
-fn c47_names_at_the_edges_of_the_grammar_work_in_every_endpoint() -> Result<()> {
+fn names_at_the_edges_of_the_grammar_work_in_every_endpoint() -> Result<()> {
     on_cluster(async |cluster| {
         let ten = ["part"; 10].join("/");
         let longest = format!("{}/{}", "a".repeat(127), "b".repeat(127));
@@ -115,7 +115,7 @@ fn c47_names_at_the_edges_of_the_grammar_work_in_every_endpoint() -> Result<()> 
 }
 
 #[test]
-fn c47_names_outside_the_grammar_are_refused() -> Result<()> {
+fn names_outside_the_grammar_are_refused() -> Result<()> {
     on_cluster(async |cluster| {
         let image = Image::random(&mut rand::rng(), &[]);
         let (too_long, absurd) = ("a".repeat(256), "a".repeat(8_000));

@@ -98,7 +98,6 @@ fn a_loop_does_not_push_the_records_of_others_out_of_the_audit_log() -> Result<(
     })
 }
 
-/// C136
 #[test]
 fn an_announced_size_that_cannot_fit_is_refused_before_its_bytes_in_every_form() -> Result<()> {
     let options = Options::with_args(["--max-blob-size", "900TB", "--storage-limit", "800TB"]);

@@ -351,7 +351,7 @@ impl On<'_> {
     }
 }
 
-/// C42: nothing that the registry needs to start waits for the registry, its storage driver included; and one command lets
+/// Nothing that the registry needs to start waits for the registry, its storage driver included; and one command lets
 /// everything through.
 async fn without_any_node(kubernetes: &Kubernetes, cluster: &Cluster) -> Result<()> {
     for node in cluster.nodes() {

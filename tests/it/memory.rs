@@ -16,7 +16,7 @@ use crate::fixture::push_small;
 /// Requests at a time.
 const PARALLEL: usize = 48;
 
-/// What a node may ever take in all, in bytes. It took 2.3 GiB for the referrers alone when each request had its own copy.
+/// What a node may ever take in all, in bytes. A copy of the referrers for each request would exceed it by far.
 const PEAK_MAX: u64 = 900 << 20;
 
 /// About 4 MB of JSON whose values would take 60 MB.
@@ -42,7 +42,7 @@ async fn many_documents_of_many_values_at_once_take_bounded_memory() -> Result<(
         at_once(async || get(client, &referrers).await).await?;
         below(&cluster, "referrers that an index lists")?;
 
-        // Annotations may be as large as a manifest (C49), and lists of referrers have them.
+        // Annotations may be as large as a manifest, and lists of referrers have them.
         for number in 0..8 {
             let manifest = json!({
                 "schemaVersion": 2, "mediaType": OCI_MANIFEST, "layers": [],

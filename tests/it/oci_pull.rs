@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::fixture::{ZEROS, each, has, is_error, on_cluster, push_small, raw_get, want};
 
 #[test]
-fn c07_head_of_a_manifest_tells_its_size() -> Result<()> {
+fn head_of_a_manifest_tells_its_size() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c07/app";
         let (image, pushed) = push_small(cluster, repository, "v1").await?;
@@ -41,7 +41,7 @@ fn c07_head_of_a_manifest_tells_its_size() -> Result<()> {
 }
 
 #[test]
-fn c08_every_form_of_one_byte_range() -> Result<()> {
+fn every_form_of_one_byte_range() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c08/app";
         for size_bytes in [2_048, 300_000] {
@@ -79,7 +79,7 @@ fn c08_every_form_of_one_byte_range() -> Result<()> {
 }
 
 #[test]
-fn c09_what_a_client_accepts_does_not_change_what_it_gets() -> Result<()> {
+fn what_a_client_accepts_does_not_change_what_it_gets() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c09/app";
         let (image, _) = push_small(cluster, repository, "child").await?;
@@ -118,7 +118,7 @@ fn c09_what_a_client_accepts_does_not_change_what_it_gets() -> Result<()> {
 }
 
 #[test]
-fn c35_parameters_that_mirrors_add_are_ignored() -> Result<()> {
+fn parameters_that_mirrors_add_are_ignored() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c35/app";
         let (image, _) = push_small(cluster, repository, "v1").await?;

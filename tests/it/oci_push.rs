@@ -19,7 +19,7 @@ const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+j
 const MANIFEST_LIMIT: usize = 4 << 20;
 
 #[test]
-fn c01_a_manifest_under_a_digest_that_is_not_its_own_is_refused() -> Result<()> {
+fn a_manifest_under_a_digest_that_is_not_its_own_is_refused() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, client) = ("c01/app", &each(cluster)[0]);
         push_small(cluster, repository, "v1").await?;
@@ -39,7 +39,7 @@ fn c01_a_manifest_under_a_digest_that_is_not_its_own_is_refused() -> Result<()> 
 }
 
 #[test]
-fn c02_helm_leaves_the_media_type_out_and_its_bytes_stay_as_they_are() -> Result<()> {
+fn helm_leaves_the_media_type_out_and_its_bytes_stay_as_they_are() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, client) = ("c02/charts/app", &each(cluster)[1]);
         let config = Bytes::from(r#"{"name":"app","version":"1.0.0"}"#);
@@ -60,7 +60,7 @@ fn c02_helm_leaves_the_media_type_out_and_its_bytes_stay_as_they_are() -> Result
 }
 
 #[test]
-fn c03_parameters_of_the_content_type_are_ignored_and_not_given_back() -> Result<()> {
+fn parameters_of_the_content_type_are_ignored_and_not_given_back() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, client) = ("c03/app", &each(cluster)[2]);
         let (image, _) = push_small(cluster, repository, "v0").await?;
@@ -75,7 +75,7 @@ fn c03_parameters_of_the_content_type_are_ignored_and_not_given_back() -> Result
 }
 
 #[test]
-fn c04_a_blob_of_zero_bytes_is_a_blob() -> Result<()> {
+fn a_blob_of_zero_bytes_is_a_blob() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, client) = ("c04/app", &each(cluster)[0]);
         let empty = Image::of(Bytes::new(), vec![Bytes::new()]);
@@ -96,7 +96,7 @@ fn c04_a_blob_of_zero_bytes_is_a_blob() -> Result<()> {
 }
 
 #[test]
-fn c05_layers_that_live_elsewhere_need_no_upload_and_others_do() -> Result<()> {
+fn layers_that_live_elsewhere_need_no_upload_and_others_do() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, client) = ("c05/windows", &each(cluster)[1]);
         let config = Bytes::from("{}");
@@ -128,7 +128,7 @@ fn c05_layers_that_live_elsewhere_need_no_upload_and_others_do() -> Result<()> {
 }
 
 #[test]
-fn c06_sha512_is_as_good_as_sha256() -> Result<()> {
+fn sha512_is_as_good_as_sha256() -> Result<()> {
     on_cluster(async |cluster| {
         for (number, size_bytes) in [500, 30_000].into_iter().enumerate() {
             push_by_sha512(cluster, &format!("c06/app-{number}"), size_bytes).await?;
@@ -138,7 +138,7 @@ fn c06_sha512_is_as_good_as_sha256() -> Result<()> {
 }
 
 #[test]
-fn c06_sha512_is_there_after_a_restart() -> Result<()> {
+fn sha512_is_there_after_a_restart() -> Result<()> {
     on_own_cluster(async |cluster| {
         let found = push_by_sha512(cluster, "c06/restarted", 30_000).await?;
         for node in cluster.nodes() {
@@ -153,7 +153,7 @@ fn c06_sha512_is_there_after_a_restart() -> Result<()> {
 }
 
 #[test]
-fn c06_other_digests_are_refused() -> Result<()> {
+fn other_digests_are_refused() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c06/refused";
         let (image, _) = push_small(cluster, repository, "v1").await?;
@@ -179,7 +179,7 @@ fn c06_other_digests_are_refused() -> Result<()> {
 }
 
 #[test]
-fn c49_a_manifest_of_exactly_the_limit_is_taken_and_one_byte_more_is_not() -> Result<()> {
+fn a_manifest_of_exactly_the_limit_is_taken_and_one_byte_more_is_not() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, client) = ("c49/large", &each(cluster)[0]);
         let largest = index_of_size(MANIFEST_LIMIT);
@@ -195,7 +195,7 @@ fn c49_a_manifest_of_exactly_the_limit_is_taken_and_one_byte_more_is_not() -> Re
 }
 
 #[test]
-fn c49_a_manifest_without_a_length_is_cut_off_at_the_limit() -> Result<()> {
+fn a_manifest_without_a_length_is_cut_off_at_the_limit() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c49/endless";
         push_small(cluster, repository, "v1").await?;

@@ -40,7 +40,7 @@ fn digests(manifests: &[Value]) -> Vec<String> {
 }
 
 #[test]
-fn c21_referrers_are_listed_filtered_and_gone_with_their_manifest_on_every_node() -> Result<()> {
+fn referrers_are_listed_filtered_and_gone_with_their_manifest_on_every_node() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, clients) = ("referrers/app", each(cluster));
         let (image, pushed) = push_small(cluster, repository, "v1").await?;
@@ -86,7 +86,7 @@ fn c21_referrers_are_listed_filtered_and_gone_with_their_manifest_on_every_node(
 }
 
 #[test]
-fn c22_c23_a_subject_may_come_later_or_never_and_what_is_no_digest_is_an_error() -> Result<()> {
+fn a_subject_may_come_later_or_never_and_what_is_no_digest_is_an_error() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, clients) = ("referrers/early", each(cluster));
         clients[0].push_blob(repository, &Bytes::from_static(b"{}"), Way::Put).await?;

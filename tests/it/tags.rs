@@ -11,7 +11,7 @@ use crate::fixture::{
 };
 
 #[test]
-fn c17_odd_values_of_n() -> Result<()> {
+fn odd_values_of_n() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c17/app";
         let (image, _) = push_small(cluster, repository, "a").await?;
@@ -47,7 +47,7 @@ fn c17_odd_values_of_n() -> Result<()> {
 }
 
 #[test]
-fn c18_a_repository_without_its_last_tag_has_an_empty_list() -> Result<()> {
+fn a_repository_without_its_last_tag_has_an_empty_list() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c18/app";
         let (_, pushed) = push_small(cluster, repository, "only").await?;
@@ -77,7 +77,7 @@ fn c18_a_repository_without_its_last_tag_has_an_empty_list() -> Result<()> {
 }
 
 #[test]
-fn c19_pages_are_followed_by_their_link() -> Result<()> {
+fn pages_are_followed_by_their_link() -> Result<()> {
     on_cluster(async |cluster| {
         let (image, _) = push_small(cluster, "c19/app-0", "seed").await?;
         for (node, client) in each(cluster).iter().enumerate() {
@@ -121,7 +121,7 @@ fn c19_pages_are_followed_by_their_link() -> Result<()> {
 }
 
 #[test]
-fn c20_deleting_one_of_two_tags_keeps_the_manifest_and_the_other() -> Result<()> {
+fn deleting_one_of_two_tags_keeps_the_manifest_and_the_other() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "c20/app";
         let (image, pushed) = push_small(cluster, repository, "a").await?;
@@ -141,7 +141,7 @@ fn c20_deleting_one_of_two_tags_keeps_the_manifest_and_the_other() -> Result<()>
 }
 
 #[test]
-fn c24_deleting_a_manifest_takes_its_tags_along_on_every_node_at_once() -> Result<()> {
+fn deleting_a_manifest_takes_its_tags_along_on_every_node_at_once() -> Result<()> {
     on_cluster(async |cluster| {
         let repository = "delete/app";
         let clients = each(cluster);
@@ -237,7 +237,7 @@ fn an_immutable_tag_keeps_its_manifest_and_all_other_tags() -> Result<()> {
 }
 
 #[test]
-fn c26_a_blob_that_a_manifest_needs_stays_and_then_goes_from_one_repository_alone() -> Result<()> {
+fn a_blob_that_a_manifest_needs_stays_and_then_goes_from_one_repository_alone() -> Result<()> {
     on_cluster(async |cluster| {
         let clients = each(cluster);
         let image = Image::random(&mut rand::rng(), &[20_000]);
@@ -263,7 +263,7 @@ fn c26_a_blob_that_a_manifest_needs_stays_and_then_goes_from_one_repository_alon
 }
 
 #[test]
-fn c27_deletes_that_find_nothing_say_so_and_leave_no_entry_in_the_log() -> Result<()> {
+fn deletes_that_find_nothing_say_so_and_leave_no_entry_in_the_log() -> Result<()> {
     on_own_cluster(async |cluster| {
         let (repository, clients) = ("c27/app", each(cluster));
         let (image, pushed) = push_small(cluster, repository, "v1").await?;

@@ -18,7 +18,7 @@ use crate::fixture::{
 const UNKNOWN: &str = "5e0c4c6e-7a51-4c0f-8f5e-0123456789ab";
 
 #[test]
-fn c10_range_in_upload_answers_is_inclusive() -> Result<()> {
+fn range_in_upload_answers_is_inclusive() -> Result<()> {
     on_cluster(async |cluster| {
         let clients = each(cluster);
         for client in &clients {
@@ -46,7 +46,7 @@ fn c10_range_in_upload_answers_is_inclusive() -> Result<()> {
 }
 
 #[test]
-fn c11_a_patch_of_unknown_length_is_a_stream() -> Result<()> {
+fn a_patch_of_unknown_length_is_a_stream() -> Result<()> {
     on_cluster(async |cluster| {
         let bytes = random_bytes(&mut rand::rng(), 4 << 20);
         for client in each(cluster) {
@@ -70,7 +70,7 @@ fn c11_a_patch_of_unknown_length_is_a_stream() -> Result<()> {
 }
 
 #[test]
-fn c12_a_chunk_that_comes_twice_or_too_early_is_refused_and_the_upload_goes_on() -> Result<()> {
+fn a_chunk_that_comes_twice_or_too_early_is_refused_and_the_upload_goes_on() -> Result<()> {
     on_cluster(async |cluster| {
         let clients = each(cluster);
         for node in 0..clients.len() {
@@ -96,7 +96,7 @@ fn c12_a_chunk_that_comes_twice_or_too_early_is_refused_and_the_upload_goes_on()
 }
 
 #[test]
-fn c12_of_two_chunks_at_once_one_is_taken_and_their_bytes_never_mix() -> Result<()> {
+fn of_two_chunks_at_once_one_is_taken_and_their_bytes_never_mix() -> Result<()> {
     on_cluster(async |cluster| {
         let clients = each(cluster);
         for round in 0..10 {
@@ -120,7 +120,7 @@ fn c12_of_two_chunks_at_once_one_is_taken_and_their_bytes_never_mix() -> Result<
 }
 
 #[test]
-fn c13_a_content_range_that_does_not_parse_or_fit_changes_nothing() -> Result<()> {
+fn a_content_range_that_does_not_parse_or_fit_changes_nothing() -> Result<()> {
     on_cluster(async |cluster| {
         let values = ["0-10", "9-0", "-9", "0-", "x", "0-9-12", "", "0-18446744073709551616", "0-8", "+0-9", "0 - 9"];
         for client in each(cluster) {
@@ -144,7 +144,7 @@ fn c13_a_content_range_that_does_not_parse_or_fit_changes_nothing() -> Result<()
 }
 
 #[test]
-fn c14_upload_urls_are_kept_and_extended_by_clients() -> Result<()> {
+fn upload_urls_are_kept_and_extended_by_clients() -> Result<()> {
     on_cluster(async |cluster| {
         for client in each(cluster) {
             for encoded in [false, true] {
@@ -173,7 +173,7 @@ fn c14_upload_urls_are_kept_and_extended_by_clients() -> Result<()> {
 }
 
 #[test]
-fn c15_a_mount_that_finds_nothing_becomes_an_upload() -> Result<()> {
+fn a_mount_that_finds_nothing_becomes_an_upload() -> Result<()> {
     on_cluster(async |cluster| {
         push_small(cluster, "c15/source", "v1").await?;
         for client in each(cluster) {
@@ -191,7 +191,7 @@ fn c15_a_mount_that_finds_nothing_becomes_an_upload() -> Result<()> {
 }
 
 #[test]
-fn c16_a_mount_without_from_agrees_with_head() -> Result<()> {
+fn a_mount_without_from_agrees_with_head() -> Result<()> {
     on_cluster(async |cluster| {
         let (image, _) = push_small(cluster, "c16/source", "v1").await?;
         for (node, client) in each(cluster).iter().enumerate() {
@@ -232,7 +232,7 @@ fn a_mounted_blob_is_in_its_new_repository_on_every_node() -> Result<()> {
 }
 
 #[test]
-fn c32_expect_continue_is_answered_before_the_body() -> Result<()> {
+fn expect_continue_is_answered_before_the_body() -> Result<()> {
     on_cluster(async |cluster| {
         let bytes = random_bytes(&mut rand::rng(), 2 << 20);
         let length = format!("Content-Length: {}", bytes.len());
@@ -261,7 +261,7 @@ fn c32_expect_continue_is_answered_before_the_body() -> Result<()> {
 }
 
 #[test]
-fn c48_sessions_that_nobody_finishes_cost_next_to_nothing() -> Result<()> {
+fn sessions_that_nobody_finishes_cost_next_to_nothing() -> Result<()> {
     on_cluster(async |cluster| {
         const SESSIONS: usize = 2_000;
         let clients = each(cluster);

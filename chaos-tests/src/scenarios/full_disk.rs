@@ -1,4 +1,4 @@
-//! Something else fills the disks to the last byte (case C45): pulls continue, and pushes do as soon as there is space.
+//! Something else fills the disks to the last byte: pulls continue, and pushes do as soon as there is space.
 
 use std::time::Duration;
 

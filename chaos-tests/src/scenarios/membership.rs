@@ -18,9 +18,9 @@ use crate::fixture::{SOON, each, has_voters, node, push_small};
 pub async fn membership() -> Result<()> {
     each_part!(
         a_cluster_grows_to_five_voters_and_shrinks_again,
-        c43_a_wrong_address_is_refused_and_a_ghost_can_be_removed,
+        a_wrong_address_is_refused_and_a_ghost_can_be_removed,
         the_last_copy_of_a_blob_is_not_removed_with_its_node,
-        c44_a_node_that_is_not_who_it_says_it_is_ends_with_the_reason,
+        a_node_that_is_not_who_it_says_it_is_ends_with_the_reason,
     );
     Ok(())
 }
@@ -86,12 +86,12 @@ async fn push_to(cluster: &Cluster, node: usize, tag: &str) -> Result<()> {
     Ok(())
 }
 
-/// C43: a member with a wrong address raises no quorum: it is not taken in, and one that goes away before it votes stays
+/// A member with a wrong address raises no quorum: it is not taken in, and one that goes away before it votes stays
 /// a learner and can be removed.
 ///
 /// # Errors
 /// It was not so.
-pub async fn c43_a_wrong_address_is_refused_and_a_ghost_can_be_removed() -> Result<()> {
+pub async fn a_wrong_address_is_refused_and_a_ghost_can_be_removed() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = wrong_address(&mut cluster).await;
     cluster.judged(result)
@@ -188,12 +188,12 @@ async fn last_copies(cluster: &mut Cluster) -> Result<()> {
     .await
 }
 
-/// C44: a data directory of another cluster, a copy of one that is in use, and that of a removed node: none of them takes
+/// A data directory of another cluster, a copy of one that is in use, and that of a removed node: none of them takes
 /// part, each ends with the reason, and the cluster does not notice.
 ///
 /// # Errors
 /// It was not so.
-pub async fn c44_a_node_that_is_not_who_it_says_it_is_ends_with_the_reason() -> Result<()> {
+pub async fn a_node_that_is_not_who_it_says_it_is_ends_with_the_reason() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = not_recognised(&mut cluster).await;
     cluster.judged(result)

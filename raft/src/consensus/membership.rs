@@ -64,7 +64,7 @@ impl Consensus {
             );
             return JoinReply::Refused(problem);
         }
-        // The node is added without a vote: if it never appears, it must not raise the quorum (case C43).
+        // The node is added without a vote: if it never appears, it must not raise the quorum.
         let add = if Bug::VoteAtOnce.is_planted() { ChangeMembers::AddVoters } else { ChangeMembers::AddNodes };
         // openraft refuses a second change at the same time, and logs that as an error.
         let _adding = tokio::time::timeout(DIAL_LIMIT / 2, self.inner.adding.lock()).await;
@@ -79,7 +79,7 @@ impl Consensus {
         }
     }
 
-    /// Verifies that a node can be reached at the address that it reports (case C43).
+    /// Verifies that a node can be reached at the address that it reports.
     pub(super) async fn dial_back(&self, id: NodeId, record: &NodeRecord) -> Result<(), String> {
         let address = &record.peer_address;
         match self.identity_of(address, DIAL_LIMIT).await {

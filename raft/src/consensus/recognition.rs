@@ -1,4 +1,4 @@
-//! Before a node with data takes part again, it verifies its identity (case C44): no other process may run with the
+//! Before a node with data takes part again, it verifies its identity: no other process may run with the
 //! same data, and it must not have been started among the nodes of another cluster.
 //!
 //! It only stops if there is no doubt. The address of a lost node may now belong to another cluster, and after a power

@@ -310,7 +310,7 @@ mod tests {
             refused(&[Some(0), Some(0), Some(0), Some(9)], 3, by_4, 3).is_some_and(|text| text.contains("answers"))
         );
         assert!(refused(&[Some(0), Some(0), None, None], 3, by_4, 3).is_some_and(|text| text.contains("000000000004")));
-        // A learner that never appeared, as in case C43.
+        // A learner that never appeared.
         assert_eq!(refusal(&[Some(0), Some(0), Some(0), None], 4, false), None);
     }
 }

@@ -24,7 +24,7 @@ const HOSTS: &str = "hosts.toml";
 const CA: &str = "ca.crt";
 
 /// containerd sends a request for each manifest and blob, at most three at a time, and each one tries an unreachable
-/// node again. With a timeout of one second, an image of 12 layers took eight seconds longer; with this one, two.
+/// node again. So a pull waits for this timeout many times over: about eight times for an image of 12 layers.
 const DIAL_TIMEOUT: &str = "200ms";
 
 /// The second line of `hosts.toml`: the first registry of the command that wrote it. Two installations of Flotilla in one

@@ -94,7 +94,6 @@ mod tests {
         }
     }
 
-    /// C08
     #[test]
     fn every_form_of_one_range() {
         assert_eq!(single("bytes=0-3", 10), 0..4);

@@ -35,7 +35,6 @@ fn a_blob_that_is_config_and_layer_is_named_once() {
     assert_eq!(parse(OCI_MANIFEST, &document).unwrap().blobs, [digest("config")]);
 }
 
-/// C03
 #[test]
 fn parameters_of_the_content_type_are_dropped() {
     let mut document = image();
@@ -131,7 +130,6 @@ fn descriptors_need_a_digest_and_a_size() {
     assert!(with("mediaType", json!(null)).is_ok());
 }
 
-/// C05
 #[test]
 fn layers_that_lie_elsewhere_need_not_be_here() {
     for kind in [

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn c13_anything_else_is_refused() {
+    fn anything_else_is_refused() {
         let bad = [
             "9-0",
             "-9",

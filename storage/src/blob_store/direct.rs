@@ -1,7 +1,7 @@
 //! Writes the end of a large staging file with direct I/O, bypassing the page cache.
 //!
 //! A large blob is written once and synced immediately. Through the page cache, each byte would cost a copy, memory
-//! that other files lose, and a write-back that competes with the sync. Measured here, this takes three to four times
+//! that other files lose, and a write-back that competes with the sync. That takes three to four times
 //! the CPU time and halves the rate. Small files use the page cache, because they are soon read again.
 
 use std::fs::{File, OpenOptions};

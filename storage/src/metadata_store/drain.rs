@@ -109,8 +109,8 @@ impl Buffered {
     /// Writes rows directly into sled, for a generation that is not in use yet.
     ///
     /// Inserts them one by one. sled frees replaced pages during later writes, a few for each, and a batch counts as
-    /// one write. With batches of thousands of rows, it used several times as much memory as all the rows that were
-    /// loaded.
+    /// one write. With batches of thousands of rows, it would use several times as much memory as all the rows
+    /// that are loaded.
     pub(super) fn load(&self, rows: &Rows) -> Result<(), StorageError> {
         let mut bytes = 0;
         for (key, value) in rows {

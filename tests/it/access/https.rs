@@ -10,9 +10,8 @@ use chaos_tests::webhooks::Files;
 
 use crate::fixture::{RUNTIME, SOON, flotilla};
 
-/// C46
 #[test]
-fn c46_clients_use_https_and_a_replaced_certificate_without_a_restart() -> Result<()> {
+fn clients_use_https_and_a_replaced_certificate_without_a_restart() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let files = Files::make(folder.path())?;
     let (cert, key) = (files.cert.display().to_string(), files.key.display().to_string());

@@ -190,7 +190,7 @@ fn every_route_wants_its_permission_from_every_kind_of_client() -> Result<()> {
 }
 
 #[test]
-fn c29_anonymous_clients_pull_what_is_public_and_must_log_in_to_push() -> Result<()> {
+fn anonymous_clients_pull_what_is_public_and_must_log_in_to_push() -> Result<()> {
     on_protected(async |cluster, root| {
         let image = Image::random(&mut rand::rng(), &[2_000]);
         root.push("public/app", "v1", &image, Way::Put).await?;
@@ -394,7 +394,7 @@ fn a_robot_pushes_with_its_token_and_every_change_names_it() -> Result<()> {
 }
 
 #[test]
-fn c16_a_blob_is_only_mounted_from_a_repository_that_the_client_may_pull() -> Result<()> {
+fn a_blob_is_only_mounted_from_a_repository_that_the_client_may_pull() -> Result<()> {
     on_protected(async |cluster, root| {
         let blob: Bytes = random_bytes(&mut rand::rng(), 50_000);
         let digest = sha256(&blob);
@@ -455,9 +455,8 @@ fn a_watcher_sees_what_it_may_pull_until_that_changes() -> Result<()> {
     })
 }
 
-/// C32
 #[test]
-fn c32_a_client_that_expects_100_is_refused_before_it_sends_its_body() -> Result<()> {
+fn a_client_that_expects_100_is_refused_before_it_sends_its_body() -> Result<()> {
     on_protected(async |cluster, _| {
         let mut connection = Connection::open(&cluster.node(0).url).await?;
         let headers = ["Expect: 100-continue", "Content-Length: 2000000"];
