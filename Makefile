@@ -7,7 +7,7 @@ RELEASE := $(TARGET_DIR)/release
 timed = @echo '$(1)'; start=$$(date +%s); $(1) && echo "$$(($$(date +%s) - start)) s: $(1)"
 
 .DEFAULT_GOAL := help
-.PHONY: help dev test unit check tools setup fix conformance fuzz simulate chaos chaos-kubernetes bench image release pictures manifests deploy-check clean
+.PHONY: help dev test unit check tools setup fix conformance fuzz simulate chaos chaos-kubernetes bench docs image release pictures manifests deploy-check clean
 # Only one cargo at a time: they share a target directory, and tests start real clusters.
 .NOTPARALLEL:
 
@@ -30,10 +30,11 @@ test: check tools ## Run all checks and tests, as CI does. Never edits files
 unit: ## Run the tests that start no process
 	$(call timed,cargo test --workspace --lib --no-default-features --locked)
 
-check: ## Check formatting, licences, lints and the documentation of the code (the fast part of `make test`)
+check: ## Check formatting, licences, lints, the manual and the documentation of the code (the fast part of `make test`)
 	.ci/linters
 	cargo fmt --all --check
 	.ci/lint-scripts
+	docs/site/build --optional
 	PATH="$(abspath $(TARGET_DIR))/tools:$$PATH" cargo deny --locked check licenses bans sources
 	$(call timed,cargo clippy --workspace --all-targets --no-default-features --locked -- -D warnings)
 	$(call timed,RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --document-private-items --no-default-features --locked)
@@ -131,6 +132,10 @@ chaos-kubernetes: tools image ## Run the image in a real Kubernetes cluster; par
 
 bench: ## Show where the benchmarks are documented
 	@echo 'docs/performance.md has the figures and the command for each.'
+
+docs: ## Build the manual as a web site, and check its links: target/site/
+	.ci/linters --conda-only
+	docs/site/build
 
 image: ## Build a container image with buildah: target/image/*.tar
 	deploy/build-image

@@ -1,4 +1,6 @@
-//! The documentation: links lead somewhere, and commands name the current release.
+//! The documentation: links and printed paths lead somewhere, and commands name the current release.
+//!
+//! `docs/site/build` checks the links once more in the web site.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -60,6 +62,36 @@ fn every_link_leads_somewhere() -> Result<()> {
     Ok(())
 }
 
+/// The paths of pages that a text names, such as `docs/api.md`.
+fn named_pages(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/-_.".contains(letter));
+    let paths = words.map(|word| word.trim_matches(['.', '/']));
+    paths.filter(|path| path.starts_with("docs/") && Path::new(path).extension().is_some_and(|ending| ending == "md"))
+}
+
+#[test]
+fn every_page_that_the_program_or_the_chart_names_exists() -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    // Released programs print these, although the pages have other names.
+    let mut named =
+        Vec::from(["docs/peers.md", "docs/running.md"].map(|page| (PathBuf::from("0.13"), page.to_owned())));
+    let mut waiting = Vec::from(["src", "raft/src", "storage/src", "client/src", "deploy"].map(|name| root.join(name)));
+    while let Some(path) = waiting.pop() {
+        if path.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                waiting.push(entry?.path());
+            }
+        } else {
+            let bytes = fs::read(&path)?;
+            named.extend(named_pages(&String::from_utf8_lossy(&bytes)).map(|page| (path.clone(), page.to_owned())));
+        }
+    }
+    ensure!(named.iter().any(|(file, _)| file.ends_with("NOTES.txt")), "the chart's notes name no page: {named:?}");
+    named.retain(|(_, page)| !root.join(page).is_file());
+    ensure!(named.is_empty(), "these pages do not exist: {named:#?}");
+    Ok(())
+}
+
 #[test]
 fn commands_name_the_current_release() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -68,7 +100,7 @@ fn commands_name_the_current_release() -> Result<()> {
     let mut others = Vec::new();
     for file in files.filter(|file| !file.ends_with("CHANGELOG.md")) {
         let text = fs::read_to_string(&file)?;
-        for before in ["flotilla-", "flotilla:", "newTag: ", " tag: ", "ersion: "] {
+        for before in ["flotilla-", "flotilla:", "newTag: ", " tag: ", "ersion: ", "describes version "] {
             for rest in text.split(before).skip(1) {
                 let version = rest.split(|letter: char| !letter.is_ascii_digit() && letter != '.').next();
                 let version = version.unwrap_or_default().trim_end_matches('.');
