@@ -16,6 +16,7 @@ pub mod dev;
 pub mod disk;
 pub mod distribution;
 pub mod fixture;
+pub mod generated;
 pub mod history;
 pub mod kubernetes;
 pub mod life;

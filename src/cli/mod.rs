@@ -22,12 +22,15 @@ mod drill;
 mod former;
 mod fsck;
 mod gc;
+mod help;
 mod input;
 mod node;
 mod node_setup;
 mod output;
 mod password;
 mod policy;
+#[cfg(test)]
+mod reference_tests;
 mod repository;
 mod retention;
 mod running;
@@ -116,7 +119,8 @@ pub(crate) fn run() -> ExitCode {
         complain(format_args!("{place}: expected the path of a file, but this is the content of one"));
         return ExitCode::from(EXIT_USAGE);
     }
-    let arguments = Cli::command().try_get_matches().unwrap_or_else(|error| without_login(error).exit());
+    let program = help::grouped(Cli::command());
+    let arguments = program.try_get_matches().unwrap_or_else(|error| without_login(error).exit());
     let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
     if let Err(error) = password::complete_login(&arguments) {
         complain_of(&error);

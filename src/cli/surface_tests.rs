@@ -8,7 +8,7 @@ use clap::{Arg, Args as _, Command, CommandFactory as _};
 use serde_json::{Value, json};
 
 use crate::config::Config;
-use crate::documents::parse_all;
+use crate::documents::{parse_all, schema};
 
 /// What no document has as a field.
 const NO_FIELD: &str = "?";
@@ -32,11 +32,37 @@ fn settings_that_a_release_offered_still_work() -> anyhow::Result<()> {
 
 #[test]
 fn fields_of_documents_that_a_release_offered_still_work() -> anyhow::Result<()> {
+    still_offered("documents.txt", fields())
+}
+
+#[test]
+fn the_schema_has_the_fields_and_choices_that_the_parser_accepts() {
+    let mut lines = BTreeSet::new();
+    for (kind, schema) in schema::kinds() {
+        add_described(&format!("{kind} "), &schema, &mut lines);
+    }
+    assert_eq!(Vec::from_iter(lines.symmetric_difference(&fields())), [""; 0]);
+}
+
+/// The fields of all kinds of documents, and their values if they are few.
+fn fields() -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     for kind in expected(&json!({ "kind": NO_FIELD })) {
         add_fields(&kind, &mut Vec::new(), &mut lines);
     }
-    still_offered("documents.txt", lines)
+    lines
+}
+
+/// As [`add_fields`], by what the schema says. `prefix` ends with a separator.
+fn add_described(prefix: &str, schema: &Value, lines: &mut BTreeSet<String>) {
+    let list = |keyword: &str| schema[keyword].as_array().into_iter().flatten();
+    lines.extend(list("enum").filter_map(Value::as_str).map(|choice| format!("{prefix}{choice}")));
+    list("oneOf").for_each(|choice| add_described(prefix, choice, lines));
+    for (name, field) in schema["properties"].as_object().into_iter().flatten().filter(|(name, _)| *name != "kind") {
+        lines.insert(format!("{prefix}{name}"));
+        add_described(&format!("{prefix}{name}."), field, lines);
+        add_described(&format!("{prefix}{name}[]."), &field["items"], lines);
+    }
 }
 
 /// Options that many commands have: what stands for them in the list, and their ids.

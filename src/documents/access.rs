@@ -10,6 +10,8 @@ use serde::Deserialize;
 use super::account::is_name;
 use super::issuer::is_username;
 use super::references::References;
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::patterns::{self, Names};
 use crate::values::syntax::or_empty;
@@ -25,6 +27,7 @@ pub(crate) const ANONYMOUS: &str = "anonymous";
 
 /// What a client may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, clap::ValueEnum)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Permission {
     /// Read a repository.
@@ -58,22 +61,34 @@ impl fmt::Display for Permission {
     }
 }
 
-/// The document, as it is written.
+/// Who may do what. Every rule allows something, so their order does not matter.
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-struct Written {
+pub(super) struct Written {
     #[serde(rename = "kind")]
+    #[cfg_attr(test, schema(ignore))]
     _kind: serde::de::IgnoredAny,
+    /// The rules. What no rule allows is refused, except to administrators.
     #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<WrittenRule>,
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct WrittenRule {
+    /// The clients: `anonymous` (everyone), `user:NAME`, `robot:NAME`, `group:NAME`, `user:ISSUER/NAME`,
+    /// `serviceaccount:NAMESPACE/NAME` or `serviceaccount:NAMESPACE/*`.
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::Subject>, min_items = 1))]
     who: Vec<String>,
+    /// The permission. `push` includes `pull`, `manage` includes both, and `admin` includes everything. `audit` shows
+    /// the state of the cluster, the documents and the audit log.
     may: Permission,
+    /// The repositories. Required for `pull`, `push` and `manage`. Not allowed for `audit` and `admin`, which apply to
+    /// the whole registry.
     #[serde(default)]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::Glob>))]
     repositories: Vec<String>,
 }
 

@@ -6,6 +6,8 @@ use argon2::PasswordHash;
 use flotilla_raft::DocumentName;
 use serde::{Deserialize, Serialize};
 
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
 use crate::values::syntax::or_empty;
@@ -18,35 +20,48 @@ pub(crate) const TOKENS_MAX: usize = 2;
 
 /// A person who logs in with a password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct User {
     kind: String,
+    /// The name to log in with. Access rules refer to it as `user:NAME`.
+    #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     pub(crate) name: String,
+    /// The groups that the user belongs to. Members of `admins` may do everything.
     #[serde(default, deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::Name>))]
     pub(crate) groups: Vec<String>,
-    /// The argon2 hash of the password, in PHC format.
+    /// The argon2id hash of the password, in PHC format. `flotilla user password` sets it.
+    #[cfg_attr(test, schema(pattern = r"^\$argon2id\$"))]
     pub(crate) password: String,
 }
 
 /// A program that logs in with a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Robot {
     kind: String,
+    /// The name of the robot. Access rules refer to it as `robot:NAME`.
+    #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     pub(crate) name: String,
+    /// The groups that the robot belongs to. Members of `admins` may do everything.
     #[serde(default, deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::Name>))]
     pub(crate) groups: Vec<String>,
-    /// The newest token comes last.
+    /// Up to two tokens, the newest last. `flotilla robot token` creates one.
     pub(crate) tokens: Vec<RobotToken>,
 }
 
 /// A token of a robot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RobotToken {
     /// The SHA-256 hash of the token, in hexadecimal.
+    #[cfg_attr(test, schema(pattern = "^[0-9a-fA-F]{64}$"))]
     pub(crate) sha256: String,
-    /// When it expires, in RFC 3339 format; default: never.
+    /// When it expires, in RFC 3339 format. Without this, it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) expires: Option<String>,
 }

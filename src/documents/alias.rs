@@ -3,15 +3,20 @@
 use flotilla_raft::RepositoryName;
 use serde::Deserialize;
 
+#[cfg(test)]
+use super::schema::stand_ins;
 use crate::values::registry_host;
 
 /// Maps images of another registry to repositories of this one.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Alias {
     /// The images of the other registry: `REGISTRY/PATH/**`, with their full name, such as `docker.io/library/**`.
+    #[cfg_attr(test, schema(value_type = stand_ins::Prefix))]
     pub(crate) images: String,
     /// The repositories in this registry: `PATH/**`.
+    #[cfg_attr(test, schema(value_type = stand_ins::Prefix))]
     pub(crate) repositories: String,
 }
 

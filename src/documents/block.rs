@@ -11,6 +11,8 @@ use serde_json::json;
 
 use super::former_tag::FormerTag;
 use super::image_reference::{ImageReference, lone_digest, misread_digest};
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::name::looks_like_host;
 use crate::values::syntax::or_empty;
@@ -28,22 +30,33 @@ const REASON_MAX: usize = 200;
 /// How many characters of the image are part of the name of its block.
 const NAME_CHARS: usize = 40;
 
-/// The document.
+/// An image that may be neither pulled nor run.
 #[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Block {
     #[serde(rename = "kind")]
+    #[cfg_attr(test, schema(ignore))]
     _kind: IgnoredAny,
+    /// The name of the block. `flotilla block` derives it from the image.
+    #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     pub(crate) name: String,
-    /// What the operator named: an image as in a pod, a repository of this registry with a tag or digest, or a digest.
+    /// The image: as in a pod, a repository of this registry with a tag or digest, or a digest alone.
     pub(crate) image: String,
+    /// Why it is blocked, in one line. Clients get this text with each refusal.
     pub(crate) reason: String,
+    /// The manifests that are blocked, in every repository. If the list is empty, `image` must include its registry,
+    /// and its tag is blocked whatever it points at.
     #[serde(deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::DigestText>))]
     pub(crate) digests: Vec<Digest>,
-    /// Whether the upstream has not said what the tag names, so that there may be further digests.
+    /// Whether the tag is blocked whatever it points at, because the upstream did not report its current digest.
     #[serde(default)]
     unresolved: Option<bool>,
+    /// Tags that pointed at the image before a restore, as `REPOSITORY:TAG`. `flotilla import` adds them, because a
+    /// backup has no history of tags.
     #[serde(default)]
+    #[cfg_attr(test, schema(value_type = Option<Vec<String>>))]
     former_tags: Option<BTreeSet<FormerTag>>,
 }
 

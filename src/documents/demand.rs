@@ -6,6 +6,8 @@ use std::time::Duration;
 use flotilla_raft::DocumentName;
 use serde::{Deserialize, Serialize};
 
+#[cfg(test)]
+use super::schema::stand_ins;
 use crate::timestamp;
 use crate::values::duration;
 
@@ -28,14 +30,19 @@ const SHORT_NAMES: [(&str, &str); 10] = [
 
 /// The requirement `attested`, as it is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Attested {
-    /// The type of the statement's predicate.
+    /// The type of the statement: the URI of its predicate, or a short name of `cosign attest --type`, such as `vuln`,
+    /// `spdxjson` or `cyclonedx`.
     #[serde(rename = "type")]
     kind: String,
-    /// One of these must have signed it.
+    /// One of these signers must have signed the statement.
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::Name>, min_items = 1))]
     by: Vec<String>,
+    /// The maximum age of the statement, measured from the timestamp inside it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::DurationText>))]
     max_age: Option<String>,
 }
 

@@ -8,6 +8,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::account::is_name;
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::{InvalidDocument, authorities, yaml};
 use crate::values::patterns::compile_pattern;
 use crate::values::syntax::or_empty;
@@ -18,18 +20,28 @@ const LIST_MAX: usize = 100;
 /// The longest name that a claim can give a client, in bytes.
 const NAME_MAX: usize = 256;
 
-/// The document, as it is written.
+/// An OpenID Connect (OIDC) issuer whose ID tokens are accepted as passwords.
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-struct Written {
+pub(super) struct Written {
     #[serde(rename = "kind")]
+    #[cfg_attr(test, schema(ignore))]
     _kind: serde::de::IgnoredAny,
+    /// The name of the issuer. Access rules refer to its clients as `user:ISSUER/NAME`.
+    #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     name: String,
+    /// Its URL, as in the claim `iss` of its tokens. It must use HTTPS, unless it is on the same machine.
     url: String,
+    /// What tokens must have in the claim `aud`, such as the name of this registry.
     audience: String,
+    /// The CA certificate of its server in PEM format, if that is not publicly trusted.
     ca: Option<String>,
+    /// The claim that names the client. With `email`, tokens are refused unless `email_verified` is true.
     #[serde(default = "subject")]
+    #[cfg_attr(test, schema(default = subject))]
     username: String,
+    /// The groups that clients belong to, depending on their claims.
     #[serde(default, deserialize_with = "or_empty")]
     groups: Vec<WrittenGroup>,
 }
@@ -39,9 +51,14 @@ fn subject() -> String {
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct WrittenGroup {
+    /// The group. Access rules refer to it as `group:NAME`.
+    #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     name: String,
+    /// Claims, each with a pattern that it must match. All of them must match. If a claim is a list, one matching
+    /// element is enough.
     claims: BTreeMap<String, String>,
 }
 

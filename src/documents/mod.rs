@@ -4,6 +4,8 @@
 //! All kinds share one command in the log, one API ([`crate::api`]) and one set of CLI commands. Settings take effect
 //! in `flotilla_raft::rules` and [`crate::admission`], policies, blocks and signers in [`crate::admission`], and the others in
 //! [`crate::access`].
+//!
+//! The comments of the fields are also their descriptions in the JSON Schema and in docs/document-reference.md.
 
 pub(crate) mod access;
 pub(crate) mod account;
@@ -24,6 +26,8 @@ pub(crate) mod policy;
 pub(crate) mod references;
 pub(crate) mod removals;
 pub(crate) mod retention;
+#[cfg(test)]
+pub(crate) mod schema;
 pub(crate) mod settings;
 pub(crate) mod signer;
 mod spelling;
@@ -431,17 +435,20 @@ mod tests {
 
     #[test]
     fn the_documents_of_the_documentation_are_valid() {
-        for (file, names) in [
-            ("docs/admission.md", &["production", "ours-alone", "no-surprises", "would-be-stricter", "default"][..]),
-            ("docs/retention.md", &["default"]),
-            ("docs/settings.md", &["default"]),
-            ("docs/signatures.md", &["release", "signed", "scanned"]),
-        ] {
-            let text = std::fs::read_to_string(file).expect("a file");
+        let mut kinds = BTreeSet::new();
+        for page in ["docs", "docs/install"].into_iter().flat_map(|folder| std::fs::read_dir(folder).unwrap()) {
+            let page = page.unwrap().path();
+            // Folders and pictures have no text.
+            let text = std::fs::read_to_string(&page).unwrap_or_default();
             let blocks = text.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
-            let found: Vec<_> = blocks.flat_map(|block| parse_all(block).expect("documents")).collect();
-            assert_eq!(found.iter().map(|document| document.name.name()).collect::<Vec<_>>(), names, "{file}");
+            // The kinds of Kubernetes begin with a capital.
+            let is_ours = |line: &str| line.strip_prefix("kind: ").is_some_and(|it| it.starts_with(char::is_lowercase));
+            for block in blocks.filter(|block| block.lines().any(is_ours)) {
+                let documents = parse_all(block).unwrap_or_else(|error| panic!("{}: {error}", page.display()));
+                kinds.extend(documents.iter().map(|document| document.name.kind().to_owned()));
+            }
         }
+        assert_eq!(kinds.len(), schema::kinds().len(), "each kind needs an example");
         assert_eq!(read(Path::new("deploy/admission/policies")).expect("a policy").len(), 1);
     }
 }

@@ -11,6 +11,8 @@ use utoipa::ToSchema;
 
 use super::demand::{Attested, Demand};
 use super::image_reference::{lone_digest, misread_digest};
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
 use crate::values::patterns::{self, Names, check_stars};
@@ -23,24 +25,38 @@ const LIST_MAX: usize = 1000;
 /// The maximum length of a rule's name, in characters. Warnings contain the name.
 const NAME_MAX: usize = 60;
 
-/// The document, in YAML or JSON.
+/// Which images may run in which namespaces of a Kubernetes cluster.
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-struct ImagePolicy {
+pub(super) struct ImagePolicy {
     /// Every document has this field. The caller has already checked it.
     #[serde(rename = "kind")]
+    #[cfg_attr(test, schema(ignore))]
     _kind: IgnoredAny,
+    /// The name of the policy.
+    #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     name: String,
+    /// What happens to an image that the policy objects to: `enforce` denies it, `warn` allows it with a warning, and
+    /// `audit` allows it and records the objection.
     mode: Mode,
-    /// Globs for the names of namespaces.
+    /// The namespaces that the policy applies to.
     #[serde(default = "everywhere")]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::Glob>, default = everywhere, min_items = 1))]
     namespaces: Vec<String>,
     /// The decision on images that no rule approves.
     default: Otherwise,
+    /// Where tags of this registry are replaced with digests: in `pods`, in `templates` and pods, or nowhere. Only
+    /// enforced policies do this.
     #[serde(default)]
+    #[cfg_attr(test, schema(default = Pin::default))]
     pin: Pin,
+    /// What an enforced policy does if it objects to the pod template of a Deployment, Job or other workload. The pods
+    /// themselves are checked in any case.
     #[serde(default)]
+    #[cfg_attr(test, schema(default = Templates::default))]
     templates: Templates,
+    /// The rules. Their order does not matter: a denial always wins, and all requirements must be met.
     #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<Rule>,
 }
@@ -62,6 +78,7 @@ pub(crate) enum Mode {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Otherwise {
     Deny,
@@ -70,6 +87,7 @@ pub(crate) enum Otherwise {
 
 /// Where tags of this registry are replaced with digests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Pin {
     Off,
@@ -81,6 +99,7 @@ pub(crate) enum Pin {
 
 /// The effect of an enforced policy's objections to a pod template.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Templates {
     #[default]
@@ -90,17 +109,22 @@ pub(crate) enum Templates {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rule {
-    /// The name in messages. The default is `rules[N]`.
+    /// The name of the rule in messages. Without it, the rule is called `rules[N]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
-    /// Patterns of the form `REGISTRY/REPOSITORY[:TAG][@DIGEST]`. Each part is a glob.
+    /// The images that the rule applies to, as `REGISTRY/REPOSITORY[:TAG][@DIGEST]`. Each part is a glob.
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::Glob>, min_items = 1))]
     pub(crate) images: Vec<String>,
+    /// What the rule does: `deny` these images, `approve` them, or `require` something of them. Meeting a requirement
+    /// does not approve an image.
     pub(crate) verb: Verb,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Verb {
     Deny,
@@ -110,22 +134,26 @@ pub(crate) enum Verb {
 
 /// The requirements that an image must meet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Requirements {
-    /// It must be in this registry.
+    /// The image must be in this registry.
     pub(crate) exists: bool,
-    /// It must be named by its digest.
+    /// The image must be named by its digest.
     pub(crate) digest: bool,
-    /// It must be named by its digest, or by an immutable tag of this registry.
+    /// The image must be named by its digest, or by an immutable tag of this registry.
     pub(crate) immutable_tag: bool,
-    /// It must have been pushed to this registry within this time, such as `30d`.
+    /// The image must have been pushed to this registry within this time.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::DurationText>))]
     pub(crate) max_age: Option<String>,
-    /// One of these signers must have signed it.
+    /// One of these signers must have signed the image.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<Vec<stand_ins::Name>>))]
     signed: Option<Vec<String>>,
-    /// It must have a signed statement of a type.
+    /// The image must have a signed statement, such as a scan or an SBOM.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(default = json!(null)))]
     attested: Option<Attested>,
 }
 

@@ -8,6 +8,8 @@ use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules
 use flotilla_raft::{RepositoryName, Tag};
 use serde::Deserialize;
 
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::{InvalidDocument, check_time, yaml};
 use crate::timestamp;
 use crate::values::patterns::{self, Names, compile_pattern};
@@ -20,40 +22,61 @@ const LIST_MAX: usize = 100;
 /// The most tags of a repository that a rule can keep because they are the newest.
 const NEWEST_MAX: usize = 10_000;
 
-/// The document, as it is written.
+/// Which tags are kept, and how large repositories may become.
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-struct Written {
+pub(super) struct Written {
     #[serde(rename = "kind")]
+    #[cfg_attr(test, schema(ignore))]
     _kind: serde::de::IgnoredAny,
+    /// Which tags to keep. A tag stays if any rule keeps it, and nothing is deleted in repositories that no rule
+    /// covers. Each rule needs at least one of the `keep_` fields.
     #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<WrittenRule>,
+    /// Limits for the size of repositories.
     #[serde(default, deserialize_with = "or_empty")]
     quotas: Vec<WrittenQuota>,
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct WrittenRule {
+    /// The repositories that the rule covers.
+    #[cfg_attr(test, schema(value_type = stand_ins::Glob))]
     repositories: String,
+    /// Keep this many tags in each repository: those that were pushed or moved last.
     #[serde(default)]
+    #[cfg_attr(test, schema(default = usize::default))]
     keep_newest: usize,
+    /// Keep tags for this long after they were last pushed or moved.
     #[serde(default, deserialize_with = "optional_duration")]
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::DurationText>))]
     keep_for: Option<Duration>,
+    /// Keep tags for this long after their image was last pulled.
     #[serde(default, deserialize_with = "optional_duration")]
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::DurationText>))]
     keep_pulled: Option<Duration>,
+    /// Keep the tags that match one of these patterns.
     #[serde(default)]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::Glob>))]
     keep_tags: Vec<String>,
-    /// How long deleted images are kept for history, if that is less than in the settings.
+    /// How long deleted images can be restored, if that is less than `history` in the settings.
     #[serde(default, deserialize_with = "optional_duration")]
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::DurationText>))]
     history: Option<Duration>,
 }
 
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct WrittenQuota {
+    /// A repository, or `PATH/**` for all repositories below a path together.
     repositories: String,
+    /// Their maximum size. Beyond it, pushes are refused.
     #[serde(deserialize_with = "size::deserialize")]
+    #[cfg_attr(test, schema(value_type = stand_ins::SizeText))]
     limit: ByteSize,
 }
 

@@ -11,6 +11,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::alias::{Alias, check_alias};
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::upstreams::{Named, Upstream, registry_in};
 use super::{InvalidDocument, check_time, numbered, yaml};
 use crate::values::duration;
@@ -27,44 +29,58 @@ const RULES_MAX: usize = 1000;
 /// The maximum number of names of this registry. Policies compare each of its images under all of them.
 const REGISTRY_NAMES_MAX: usize = 32;
 
-/// The document. Missing fields have their defaults. In each list, the first rule that matches applies.
+/// The settings of the whole registry. In each list of rules, the first one that matches applies.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
     /// Every document has this field. The caller has already checked it.
     #[serde(rename = "kind")]
+    #[cfg_attr(test, schema(ignore))]
     _kind: IgnoredAny,
     /// Tags that can be created, but not moved or deleted.
     #[serde(deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::ImmutableTags>))]
     immutable_tags: Vec<ImmutableTags>,
-    /// Which manifests may name content that is not in their repository.
+    /// Where manifests may refer to content that is not in their repository. Elsewhere, such manifests are rejected.
     #[serde(deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::MissingContentRule>))]
     missing_content: Vec<MissingContentRule>,
-    /// Which manifests are deleted automatically when no tag points at them. By default, all are kept.
+    /// Where manifests are deleted when no tag points at them. Elsewhere they are kept, unless a retention rule covers
+    /// the repository.
     #[serde(deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(default = json!([])))]
     collect_untagged: Vec<Untagged>,
-    /// How long to keep changes, earlier versions of tags, and the manifests that these versions point at.
+    /// How long to keep changes, earlier versions of tags, and deleted manifests that had a tag.
     #[serde(deserialize_with = "duration::deserialize")]
+    #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
+    #[cfg_attr(test, schema(default = json!(crate::timestamp::duration(Settings::default().history))))]
     history: Duration,
-    /// How long a blob must be unused before it is deleted. A push must put its manifest within this time after its
-    /// first blob.
+    /// How long a blob must be unused before it is deleted. After uploading its first blob, a client has this long to
+    /// push the manifest.
     #[serde(deserialize_with = "duration::deserialize")]
+    #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
+    #[cfg_attr(test, schema(default = json!(crate::timestamp::duration(Settings::default().garbage_grace))))]
     garbage_grace: Duration,
-    /// Number of nodes that store the blobs of these repositories, instead of `replicas` in the configuration of the
-    /// nodes. A blob in several repositories gets the highest number.
+    /// The number of copies of blobs in some repositories, instead of `replicas` in the configuration of the nodes. A
+    /// blob in several repositories gets the highest number.
     #[serde(deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<stand_ins::ReplicasRule>))]
     replicas: Vec<ReplicasRule>,
-    /// Whether a node that returns with an empty disk, and therefore with a new id, automatically replaces its old id.
-    /// Only use this where no two machines can have the same name, as in a StatefulSet.
+    /// Whether a node that returns with an empty disk takes over its old place without `flotilla node replace`. Only
+    /// use this where no two machines can have the same name. Nodes with `kubernetes_release`, which the Helm chart
+    /// sets, always do this.
     replace_lost_nodes: bool,
     /// The names of this registry in image references: `host` or `host:port`.
     #[serde(deserialize_with = "or_empty")]
     pub(crate) registry_names: Vec<String>,
-    /// Images of other registries that this one holds copies of, for nodes that use it as a mirror.
+    /// Images of other registries that this one holds copies of, for machines that use it as a mirror.
     #[serde(deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(default = json!([])))]
     pub(crate) aliases: Vec<Alias>,
     /// Other registries, whose images are fetched and kept when a client pulls them.
     #[serde(deserialize_with = "or_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<Upstream>, default = json!([])))]
     pub(crate) upstreams: Arc<[Upstream]>,
     /// Custom Kubernetes resources that contain a pod template: `GROUP/RESOURCE`, with the JSON pointer to the
     /// template.
@@ -74,12 +90,15 @@ pub(crate) struct Settings {
 
 /// A rule for manifests without a tag.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Untagged {
-    /// A glob for the repositories.
+    /// The repositories that the rule covers.
+    #[cfg_attr(test, schema(value_type = stand_ins::Glob))]
     repositories: String,
-    /// How long a manifest must have had no tag. The settings must have been in force as long, too.
+    /// How long a manifest must have had no tag. The settings must have been in force for that long, too.
     #[serde(deserialize_with = "duration::deserialize")]
+    #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
     after: Duration,
 }
 

@@ -4,18 +4,26 @@ use flotilla_raft::RepositoryName;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::name;
 use crate::values::public_key::PublicKey;
 
-/// The document, as it is written.
+/// A public key whose signatures and attestations a policy can require.
 #[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-struct WrittenSigner {
+pub(super) struct WrittenSigner {
     #[serde(rename = "kind")]
+    #[cfg_attr(test, schema(ignore))]
     _kind: IgnoredAny,
+    /// The name by which policies refer to the signer.
+    #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     name: String,
+    /// The public key in PEM format: ECDSA (P-256 or P-384), RSA with 2048 to 8192 bits, or Ed25519.
     key: String,
+    /// A repository of this registry that holds further signatures by this key, such as those of cached images.
     repository: Option<String>,
 }
 

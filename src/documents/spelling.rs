@@ -8,7 +8,7 @@ use crate::values::{duration, size, syntax};
 
 /// The only fields that may be written without a value, as when all entries of a list are commented out. Any other would be read
 /// as absent, so that a requirement or a limit would be gone although the document still shows it.
-const MAY_BE_EMPTY: [&str; 15] = [
+pub(super) const MAY_BE_EMPTY: [&str; 15] = [
     "aliases",
     "collect_untagged",
     "digests",

@@ -9,6 +9,8 @@ use reqwest::Url;
 use serde::Deserialize;
 
 use super::alias::{Alias, check_alias};
+#[cfg(test)]
+use super::schema::stand_ins;
 use super::{authorities, check_time, yaml};
 use crate::values::registry_host::DOCKER_HUB;
 use crate::values::{credentials, duration, text, url};
@@ -18,26 +20,34 @@ pub(crate) const DOCKER_HUB_URL: &str = "https://registry-1.docker.io";
 
 /// Another registry, or a part of it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Upstream {
-    /// Its images: `REGISTRY/PATH/**`.
+    /// The images to cache: a registry, an optional path, and `/**`, such as `docker.io/**`.
+    #[cfg_attr(test, schema(value_type = stand_ins::Prefix))]
     pub(super) images: String,
-    /// The repositories that keep them here: `PATH/**`.
+    /// The repositories that keep them here: `PATH/**`. Nobody can push to these.
+    #[cfg_attr(test, schema(value_type = stand_ins::Prefix))]
     repositories: String,
-    /// Where it is, if not at `https://REGISTRY`.
+    /// The URL of the registry, if it is not `https://REGISTRY`. That of Docker Hub is built in.
     url: Option<String>,
-    /// Where its login server is, if that has a private address on another host.
+    /// The URL of its login server, if that has a private address on another host.
     login_url: Option<String>,
-    /// A file on each node with the credentials, in the form of docker's `config.json`; or `env:` and the name of an
-    /// environment variable that contains the same.
+    /// A file on each node in the format of docker's `config.json`, or `env:NAME` for an environment variable with the
+    /// same content. Without this, pulls are anonymous.
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub(crate) credentials: Option<PathBuf>,
     /// How long a tag is served before the upstream is asked whether it has moved.
     #[serde(default = "default_fresh_for", deserialize_with = "duration::deserialize")]
+    #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
+    #[cfg_attr(test, schema(default = json!(crate::timestamp::duration(default_fresh_for()))))]
     pub(crate) fresh_for: Duration,
-    /// The certificates of the authority that signed the one of the registry, in PEM format.
+    /// The CA certificate of the registry in PEM format, if that is not publicly trusted.
     pub(crate) ca: Option<String>,
     /// Images are only fetched once the registry has had them for this time.
     #[serde(default, deserialize_with = "duration::deserialize")]
+    #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
+    #[cfg_attr(test, schema(default = json!(crate::timestamp::duration(Duration::default()))))]
     pub(crate) min_age: Duration,
 }
 

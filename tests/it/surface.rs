@@ -115,7 +115,7 @@ fn metrics_and_labels_that_a_release_offered_are_still_there() -> Result<()> {
             labels.split("\",").filter_map(|one| one.split_once('=')).map(|(label, _)| format!("{name} {label}")),
         );
     }
-    crate::reference::metrics(&page)?;
+    crate::reference::metrics::compare(&page)?;
     still_offered("metrics.txt", lines)
 }
 

@@ -1,8 +1,14 @@
-//! The tables of the manual that are generated from the code. `UPDATE_DOCS=1` rewrites them.
+//! The references in the manual, which are generated from the code. `UPDATE_DOCS=1` rewrites them. The commands and the
+//! schema of the documents are generated beside their code.
 
-use std::path::Path;
+mod alerts;
+mod api;
+mod documents;
+pub(crate) mod metrics;
+mod schema;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
+use chaos_tests::generated::{self, prose};
 
 use crate::access::ROUTES;
 use crate::surface::read;
@@ -100,48 +106,36 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ("Records that a search of the audit log returns", "src/audit/search.rs", "FOUND_MAX"),
 ];
 
-/// Compares the table between two comments in a page.
-fn table<const N: usize>(file: &str, name: &str, head: [&str; N], rows: &[[String; N]]) -> Result<()> {
-    let (page, mark) = (read(file)?, format!("<!-- generated: {name} -->\n"));
-    let (before, rest) = page.split_once(&mark).context(mark.clone())?;
-    let (_, after) = rest.split_once("<!-- end -->").context("the table has no end")?;
-    let lines = [head.join(" | "), ["---"; N].join(" | ")].into_iter().chain(rows.iter().map(|row| row.join(" | ")));
-    let lines: String = lines.map(|line| format!("| {line} |\n")).collect();
-    let wanted = format!("{before}{mark}\n{lines}\n<!-- end -->{after}");
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        return Ok(std::fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join(file), wanted)?);
-    }
-    ensure!(page == wanted, "{file} is out of date: run this test with UPDATE_DOCS=1");
-    Ok(())
-}
-
-/// Compares the manual with the metrics of a node that uses all features.
-pub(crate) fn metrics(page: &str) -> Result<()> {
-    let comments = |kind| page.lines().filter_map(move |line| line.strip_prefix(kind)?.split_once(' '));
-    let row = |((name, help), (_, kind)): ((&str, &str), (&str, &str))| {
-        let suffix = if kind == "counter" { "_total" } else { "" };
-        [format!("`{name}{suffix}`"), kind.to_owned(), help.trim_end_matches('.').to_owned()]
-    };
-    let mut rows: Vec<_> = comments("# HELP ").zip(comments("# TYPE ")).map(row).collect();
-    rows.sort();
-    table("docs/monitoring.md", "metrics", ["Metric", "Type", "Meaning"], &rows)
+/// Compares a table in a page.
+fn table<const N: usize>(page: &str, name: &str, head: [&str; N], rows: &[[String; N]]) -> Result<()> {
+    generated::part(page, name, &generated::table(head, rows.iter().cloned()))
 }
 
 /// The example file is generated from the settings of a node.
 #[test]
 fn the_manual_lists_all_settings_with_their_defaults() -> Result<()> {
-    let (mut section, mut rows) = (String::new(), Vec::new());
-    for block in read("deploy/flotilla.toml")?.split("\n\n").skip(1) {
+    let mut sections = vec![("", Vec::new())];
+    let example = read("deploy/flotilla.toml")?;
+    for block in example.split("\n\n").skip(1) {
         let Some((help, setting)) = block.trim_end().rsplit_once("\n#") else {
-            section = format!("{}.", block.trim_matches(['[', ']']));
+            sections.push((block.trim_matches(['[', ']']), Vec::new()));
             continue;
         };
+        let (section, rows) = sections.last_mut().context("a section")?;
         let (name, value) = setting.split_once(" = ").context("a setting")?;
+        let name = format!("{section}.{name}");
+        let help = prose(&help[2..].replace("\n# - ", "\n").replace("\n#", "")).replace('\n', "<br>");
         let value = value.trim_matches(['[', ']', '"']);
-        let default = if value.starts_with(char::is_uppercase) { String::new() } else { format!("`{value}`") };
-        rows.push([format!("`{section}{name}`"), default, help[2..].replace("\n# - ", "<br>").replace("\n#", "")]);
+        // A placeholder stands for a default that the help explains.
+        let is_shown = !value.is_empty() && !value.starts_with(char::is_uppercase);
+        let default = if is_shown { format!("`{value}`") } else { String::new() };
+        rows.push([format!("`{}`", name.trim_start_matches('.')), default, help]);
     }
-    table("docs/configuration.md", "configuration", ["Setting", "Default", "Meaning"], &rows)
+    for (section, rows) in sections {
+        let name = if section.is_empty() { "general" } else { section };
+        table("docs/configuration.md", name, ["Setting", "Default", "Meaning"], &rows)?;
+    }
+    Ok(())
 }
 
 /// Another test asks real nodes for each of [`ROUTES`], with every permission.

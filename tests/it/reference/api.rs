@@ -1,0 +1,99 @@
+//! The reference of the HTTP API, from docs/openapi.json. Other tests compare that file with the handlers, and the
+//! permissions in [`ROUTES`] with what real nodes demand.
+
+use anyhow::{Context as _, Result};
+use chaos_tests::generated::{self, link, prose, table};
+use serde_json::Value;
+
+use super::schema::{elements, fields, members, text, type_of};
+use crate::access::ROUTES;
+use crate::surface::read;
+
+const PAGE: &str = "docs/api-reference.md";
+
+/// Headings, with the segments of paths that belong under them.
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Tags and repositories", &["repositories", "transactions", "images", "watch"]),
+    ("Documents", &["documents"]),
+    ("Logins and audit", &["token", "access", "audit"]),
+    ("Admission and blocks", &["admission", "blocks", "running"]),
+    ("Retention and garbage collection", &["retention", "gc"]),
+    ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
+    ("Probes and metrics", &["startupz", "healthz", "readyz", "metrics"]),
+];
+
+#[test]
+fn the_manual_describes_every_route() -> Result<()> {
+    let api: Value = serde_json::from_str(&read("docs/openapi.json")?)?;
+    let (mut standard, mut groups) = (Vec::new(), GROUPS.map(|(heading, _)| format!("## {heading}\n\n")));
+    for &(method, path, permission) in ROUTES {
+        let permission = match permission {
+            "open" => "none".to_owned(),
+            "login" => "any login".to_owned(),
+            named => format!("`{named}`"),
+        };
+        if path.starts_with("/v2/") {
+            standard.push([format!("`{method} {path}`"), permission]);
+            continue;
+        }
+        let segment = path.trim_start_matches("/api/v1").split('/').nth(1).unwrap_or_default();
+        let group = GROUPS.iter().position(|(_, segments)| segments.contains(&segment)).context(path)?;
+        let operation = &api["paths"][path][method.to_lowercase()];
+        groups[group] += &format!("### `{method} {path}`\n\n{}", described(operation, &permission));
+    }
+    let index = GROUPS.map(|(heading, _)| format!("- {}\n", link(heading, heading)));
+    let schemas = &api["components"]["schemas"];
+    let types = members(schemas).map(|(name, schema)| format!("### {name}\n\n{}", defined(schema, schemas)));
+    generated::part(PAGE, "index", &index.concat())?;
+    generated::part(PAGE, "routes", &groups.concat())?;
+    generated::part(PAGE, "standard", &table(["Request", "Permission"], standard))?;
+    generated::part(PAGE, "types", &String::from_iter(types))
+}
+
+fn described(operation: &Value, permission: &str) -> String {
+    let about = prose(&format!("{} {}", text(&operation["summary"]), text(&operation["description"])));
+    let mut section = format!("{}\n\nPermission: {permission}\n\n", about.trim());
+    let (parameters, body) = (elements(&operation["parameters"]), &operation["requestBody"]);
+    // The heading says enough about these.
+    let parameters = parameters.filter(|it| it["in"] != "path" || it["description"].is_string()).map(|it| {
+        let required = if it["required"] == true && it["in"] != "path" { ", required" } else { "" };
+        let name = format!("`{}` ({}{required})", text(&it["name"]), text(&it["in"]));
+        [name, type_of(&it["schema"], "object"), prose(text(&it["description"]))]
+    });
+    let body = body.is_object().then(|| ["Body".to_owned(), content(body), prose(text(&body["description"]))]);
+    section += &table(["Input", "Type", "Meaning"], parameters.chain(body));
+    // Every route has `4XX` and `5XX`, and all errors have the same body.
+    let responses = members(&operation["responses"]).filter(|(status, _)| !status.ends_with("XX"));
+    let responses = responses.map(|(status, response)| {
+        let body = if status.starts_with('2') { content(response) } else { String::new() };
+        let parts = [body, prose(text(&response["description"]))].into_iter().filter(|part| !part.is_empty());
+        [format!("`{status}`"), Vec::from_iter(parts).join(". ")]
+    });
+    section + table(["Status", "Response"], responses).as_str()
+}
+
+/// The type of a body in JSON, or else its media type.
+fn content(body: &Value) -> String {
+    let types = members(&body["content"]).map(|(media_type, content)| match media_type.as_str() {
+        "application/json" => type_of(&content["schema"], "object"),
+        other => format!("`{other}`"),
+    });
+    Vec::from_iter(types).join(" or ")
+}
+
+fn defined(schema: &Value, schemas: &Value) -> String {
+    let about = schema["description"].as_str().map(|about| format!("{}\n\n", prose(about))).unwrap_or_default();
+    if schema["enum"].is_array() {
+        return format!("{about}One of {}.\n\n", type_of(schema, "object"));
+    }
+    let parts = elements(&schema["allOf"]).map(|part| match text(&part["$ref"]).rsplit_once('/') {
+        Some((_, name)) => &schemas[name],
+        None => part,
+    });
+    let rows = parts.chain([schema]).flat_map(fields).map(|(name, field, is_required)| {
+        let meaning = elements(&field["oneOf"]).chain([field]).find_map(|part| part["description"].as_str());
+        let optional = if is_required { "" } else { ", optional" };
+        [format!("`{name}`"), type_of(field, "object") + optional, prose(meaning.unwrap_or_default())]
+    });
+    about + table(["Field", "Type", "Meaning"], rows).as_str()
+}
