@@ -5,9 +5,11 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actix_tls::accept::rustls_0_23::TlsStream;
+use actix_http::HttpService;
+use actix_http::error::DispatchError;
+use actix_service::{ServiceFactoryExt as _, fn_service, map_config};
 use actix_web::body::BoxBody;
-use actix_web::dev::{Server, ServerHandle, ServiceRequest};
+use actix_web::dev::{AppConfig, Server, ServerHandle, ServiceRequest};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::rt::net::TcpStream;
 use actix_web::web::Data;
@@ -15,6 +17,7 @@ use actix_web::{App, HttpMessage as _, HttpRequest, HttpResponse, HttpServer, we
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
+use tokio_rustls::TlsAcceptor;
 use utoipa_actix_web::AppExt;
 
 use crate::admission::serve as webhooks;
@@ -22,6 +25,7 @@ use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 use crate::http::guard::{contain, guard};
 use crate::http::route::Route;
+use crate::http::socket::Socket as ClientSocket;
 use crate::node::Node;
 use crate::pace::end_when_stalled;
 use crate::{api, pages, peer_api, request_id, upstream};
@@ -32,6 +36,9 @@ const KEEP_ALIVE: Duration = Duration::from_secs(620);
 
 /// How many connections may wait to be accepted.
 const BACKLOG: i32 = 4096;
+
+/// How long a client may go on sending a body that its response has refused, so that it can read that response.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// The most connections of other nodes at a time.
 const PEER_CONNECTIONS_MAX: usize = 50_000;
@@ -136,8 +143,14 @@ fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Server
     Ok(spawned(server.run()))
 }
 
+/// Puts together what `HttpServer` would, which cannot use a connection of our own (ADR 0020).
 fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
-    let (pause, certificate) = (node.config.body_timeout, node.certificates.clients.clone());
+    let pause = node.config.body_timeout;
+    let tls = node.certificates.clients.as_ref().map(|certificate| {
+        let mut config = certificate.server_config();
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        TlsAcceptor::from(Arc::new(config))
+    });
     let connections = node.guard.shares().connections.clone();
     let app = move || {
         App::new()
@@ -154,27 +167,29 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             .configure(pages::configure)
             .default_service(web::to(distribution))
     };
-    let server = HttpServer::new(app)
-        .workers(workers())
-        .keep_alive(KEEP_ALIVE)
-        .client_request_timeout(pause)
-        .max_connections(connections.with_reserve().div_ceil(workers()))
-        // By default, a few hundred connections that never finish their handshake keep all others waiting.
-        .max_connection_rate(connections.with_reserve())
-        .on_connect(move |connection, data| {
-            let tls = connection.downcast_ref::<TlsStream<TcpStream>>().map(|stream| stream.get_ref().0);
-            if let Some(connection) = connection.downcast_ref::<TcpStream>().or(tls) {
-                end_when_stalled(connection, pause);
-                connections.seat(connection).map(|seat| data.insert(seat));
+    let (workers, connections_max) = (workers(), connections.with_reserve());
+    let service = move || {
+        let (connections, tls) = (connections.clone(), tls.clone());
+        let accept = fn_service(move |stream: TcpStream| {
+            end_when_stalled(&stream, pause);
+            // Before the handshake, so that connections which never finish it count towards their address.
+            let (seat, tls) = (connections.seat(&stream), tls.clone());
+            async move {
+                stream.set_nodelay(true)?;
+                let (peer, seat) = (stream.peer_addr()?, seat.ok_or(std::io::Error::from(ErrorKind::NotConnected))?);
+                Ok::<_, DispatchError>((ClientSocket::accept(stream, seat, tls).await?, Some(peer)))
             }
-        })
-        .tcp_nodelay(true)
-        .disable_signals();
-    let server = match certificate {
-        Some(certificate) => server.listen_rustls_0_23(listener, certificate.server_config())?,
-        None => server.listen(listener)?,
+        });
+        let http = HttpService::build()
+            .keep_alive(KEEP_ALIVE)
+            .client_request_timeout(pause)
+            .client_disconnect_timeout(LINGER)
+            .on_connect_ext(|socket: &ClientSocket, data| drop(data.insert(socket.clone())))
+            .h1(map_config(app(), |()| AppConfig::default()));
+        accept.and_then(http)
     };
-    Ok(spawned(server.run()))
+    let server = Server::build().workers(workers).max_concurrent_connections(connections_max.div_ceil(workers));
+    Ok(spawned(server.disable_signals().listen("clients", listener, service)?.run()))
 }
 
 fn serve_webhooks(

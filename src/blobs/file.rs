@@ -12,8 +12,8 @@ use futures::{Stream, TryStreamExt, stream};
 use super::pieces::{Buffer, PIECE_MAX, Transfer};
 use crate::blocking::blocking;
 
-/// The most bytes that are read from the page cache at once. A little less than the write buffer that actix-web keeps
-/// for a connection, so that it needs no new memory for each piece, and small enough for a core's cache.
+/// The most bytes that are read from the page cache at once: few enough to stay in a core's cache, together with their
+/// encrypted copy.
 const CACHED_PIECE: usize = 3 * SUMMED_BYTES;
 
 /// A part of a blob's file, read in pieces. Pieces in the page cache are read on this thread, all others on the
@@ -84,10 +84,12 @@ impl FileReader {
     /// Reads the next piece if it is in the page cache. `None` if it is not, or if the file system cannot tell. Never
     /// waits for the disk, so it may run on an async thread. Using another thread would cost more than this read.
     fn read_cached(&self) -> Option<io::Result<Bytes>> {
-        let piece = next_piece(&self.range, self.position, CACHED_PIECE);
+        let size = self.transfer.piece_size();
+        let piece = next_piece(&self.range, self.position, size.min(CACHED_PIECE));
         let summed = summed(&piece, self.blob.size);
         let length = length(&summed);
-        let mut buffer = Buffer::new(PIECE_MAX);
+        // Buffers of the largest size are pooled, but too large while there are many transfers.
+        let mut buffer = Buffer::new(size.max(length));
         let target = &mut [io::IoSliceMut::new(buffer.first(length))];
         let count =
             rustix::io::preadv2(&self.blob.file, target, summed.start, rustix::io::ReadWriteFlags::NOWAIT).ok()?;

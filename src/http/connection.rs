@@ -8,6 +8,8 @@ use actix_web::http::header::{HOST, HeaderMap, HeaderName};
 use actix_web::http::uri::Authority;
 use ipnet::IpNet;
 
+use super::socket::Socket;
+
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -44,7 +46,7 @@ impl Connection {
 impl<'a> Received<'a> {
     fn of(request: &'a ServiceRequest, trusted: &'a [IpNet]) -> Self {
         let peer = request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip().to_canonical());
-        Self { headers: request.headers(), peer, is_tls: request.app_config().secure(), trusted }
+        Self { headers: request.headers(), peer, is_tls: request.conn_data().is_some_and(Socket::is_tls), trusted }
     }
 
     fn is_trusted(&self, address: &IpAddr) -> bool {

@@ -22,18 +22,19 @@ use tracing::Instrument as _;
 
 use super::certificate::PortCertificate;
 use super::connection::Connection;
+use super::direct;
 use super::error::{Code, HttpError};
 use super::mirror::Mirror;
 use super::origin::Origins;
 use super::readiness::Readiness;
 use super::record::{Audited, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
 use super::route::{Answers, Route, is_page};
+use super::socket::Socket;
 use crate::access::{Access, Client, LoginError, OPERATOR, Reason, credentials, decode_basic, token};
 use crate::audit::AuditLog;
 use crate::config::{Auth, Config};
 use crate::documents::access::Permission;
 use crate::request_id;
-use crate::shares::connections::Seat;
 use crate::shares::{Claimant, Holder, Shares};
 
 /// docker recognises a registry by this header.
@@ -231,7 +232,7 @@ impl Guard {
         holder: &Holder,
         record: &mut Record,
     ) -> Result<(), HttpError> {
-        if let Some(seat) = request.conn_data::<Seat>() {
+        if let Some(seat) = request.conn_data().map(Socket::seat) {
             let refusal = || HttpError::busy(format!("{holder} has too many requests in progress; try again later"));
             record.uses(seat.begin(holder).ok_or_else(refusal)?);
         }
@@ -435,13 +436,15 @@ pub(crate) async fn guard(
     guard: web::Data<Guard>,
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
-) -> Result<ServiceResponse<ResponseBody>, Error> {
+) -> Result<ServiceResponse<impl MessageBody>, Error> {
     let route = Route::parse(request.uri().path()).and_then(|route| guard.of_upstream(route, &request));
     let is_stopping = guard.readiness.is_stopping();
     // Requests that are refused because the node is stopping must not delay the stop.
     let is_awaited = !is_stopping || route.as_ref().is_ok_and(finishes_upload);
     let in_flight = is_awaited.then(|| Rc::new(guard.readiness.request()));
-    request.conn_data::<Seat>().iter().for_each(|seat| seat.set_asking(true));
+    let socket = request.conn_data::<Socket>().cloned();
+    let seat = socket.as_ref().map(Socket::seat);
+    seat.iter().for_each(|seat| seat.set_asking(true));
     let id = request_id::of(&request);
     let body = RequestBody::of(&mut request, in_flight.clone());
     let mut record = Record::begin(guard.metrics.clone(), &request, body, id.clone());
@@ -480,9 +483,8 @@ pub(crate) async fn guard(
     if is_oci {
         headers.insert(DOCKER_DISTRIBUTION_API_VERSION, HeaderValue::from_static("registry/2.0"));
     }
-    let seat = request.as_ref().and_then(HttpRequest::conn_data::<Seat>);
     seat.iter().for_each(|seat| seat.set_asking(false));
-    if guard.readiness.is_stopping() || seat.is_some_and(Seat::must_close) {
+    if guard.readiness.is_stopping() || seat.is_some_and(|seat| seat.must_close()) {
         answer.head_mut().set_connection_type(ConnectionType::Close);
     }
     if let Some(notes) = request.as_ref().and_then(|request| request.extensions_mut().remove::<HandlerNotes>()) {
@@ -503,7 +505,7 @@ pub(crate) async fn guard(
         record: Some(record),
         _request: None,
     });
-    respond(request, answer)
+    respond(request, direct::respond(socket.as_ref().filter(|_| is_oci && !is_head), answer))
 }
 
 fn respond<B: MessageBody + 'static>(

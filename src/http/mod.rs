@@ -3,6 +3,7 @@
 pub(crate) mod body;
 pub(crate) mod certificate;
 pub(crate) mod connection;
+mod direct;
 pub(crate) mod error;
 pub(crate) mod freshness;
 pub(crate) mod guard;
@@ -10,11 +11,13 @@ pub(crate) mod last_hour;
 pub(crate) mod memory;
 mod mirror;
 mod origin;
+mod read_ahead;
 pub(crate) mod readiness;
 pub(crate) mod record;
 pub(crate) mod request;
 pub(crate) mod revision;
 pub(crate) mod route;
+pub(crate) mod socket;
 pub(crate) mod view;
 
 use actix_web::http::header::{HeaderName, HeaderValue};

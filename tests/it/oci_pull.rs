@@ -4,9 +4,10 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Method, Way};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, random_bytes, sha256};
+use chaos_tests::raw::Connection;
 use serde_json::json;
 
-use crate::fixture::{ZEROS, each, has, is_error, on_cluster, push_small, raw_get, want};
+use crate::fixture::{SOON, ZEROS, each, has, is_error, on_cluster, push_small, raw_get, want};
 
 #[test]
 fn head_of_a_manifest_tells_its_size() -> Result<()> {
@@ -135,6 +136,32 @@ fn parameters_that_mirrors_add_are_ignored() -> Result<()> {
                 let location =
                     client.post(&format!("/v2/{repository}/blobs/uploads/?{query}")).await?.expect(&[202])?;
                 client.delete(&location.location()?).await?.expect(&[204])?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Large bodies do not pass through the buffer that holds their headers and all other responses.
+#[test]
+fn large_and_small_responses_on_one_connection_come_in_order() -> Result<()> {
+    on_cluster(async |cluster| {
+        let client = &each(cluster)[0];
+        let [small, large] = [100_000, 9_000_000].map(|size_bytes| random_bytes(&mut rand::rng(), size_bytes));
+        for blob in [&small, &large] {
+            client.push_blob("in-order/app", blob, Way::Put).await?;
+        }
+        let asked = [&small, &large, &large, &small];
+        let mut connection = Connection::open(&client.urls()[0]).await?;
+        for method in ["GET", "HEAD", "GET"] {
+            for blob in asked {
+                connection.request(method, &format!("/v2/in-order/app/blobs/{}", sha256(blob)), &[]).await?;
+            }
+            for blob in asked {
+                let head = connection.head(SOON).await?;
+                ensure!(head.header("content-length") == Some(&blob.len().to_string()), "{head:?}");
+                ensure!(head.header("transfer-encoding").is_none(), "{head:?}");
+                ensure!(method == "HEAD" || connection.body(blob.len(), SOON).await? == *blob, "other bytes");
             }
         }
         Ok(())

@@ -1,0 +1,118 @@
+//! One connection of the client port. actix-web and the body of a large response ([`super::direct`]) both write to it.
+
+use std::cell::RefCell;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::read_ahead::ReadAhead;
+use crate::shares::connections::Seat;
+
+/// How long a TLS handshake may take. In a rollout, hundreds of them wait for the same processor.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+
+/// How many encrypted bytes may wait for the kernel. A whole piece of a blob fits, so it takes one system call.
+const ENCRYPTED_MAX: usize = 128 * 1024;
+
+/// A connection of a client. Clones are the same connection.
+#[derive(Clone)]
+pub(crate) struct Socket(Rc<Shared>);
+
+struct Shared {
+    transport: RefCell<Transport>,
+    /// The body that waits until actix-web has nothing left to write.
+    waiting: RefCell<Option<Waker>>,
+    seat: Seat,
+}
+
+enum Transport {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<ReadAhead<TcpStream>>>),
+}
+
+impl Socket {
+    /// Completes the handshake, if the port uses TLS.
+    ///
+    /// # Errors
+    /// The handshake failed or took too long.
+    pub(crate) async fn accept(stream: TcpStream, seat: Seat, tls: Option<TlsAcceptor>) -> io::Result<Self> {
+        let transport = match tls {
+            None => Transport::Plain(stream),
+            Some(tls) => {
+                let handshake =
+                    tls.accept_with(ReadAhead::new(stream), |tls| tls.set_buffer_limit(Some(ENCRYPTED_MAX)));
+                Transport::Tls(Box::new(tokio::time::timeout(HANDSHAKE_MAX, handshake).await??))
+            }
+        };
+        Ok(Self(Rc::new(Shared { transport: RefCell::new(transport), waiting: RefCell::default(), seat })))
+    }
+
+    /// Its place among the connections of all clients.
+    pub(crate) fn seat(&self) -> &Seat {
+        &self.0.seat
+    }
+
+    /// Whether it is encrypted.
+    pub(crate) fn is_tls(&self) -> bool {
+        matches!(*self.0.transport.borrow(), Transport::Tls(_))
+    }
+
+    /// Wakes the task once actix-web has written everything that it holds. It only flushes then.
+    pub(super) fn wait_for_flush(&self, waker: &Waker) {
+        self.0.waiting.replace(Some(waker.clone()));
+    }
+
+    /// Whether that has not happened yet.
+    pub(super) fn is_waiting_for_flush(&self) -> bool {
+        self.0.waiting.borrow().is_some()
+    }
+
+    /// Limits how many bytes the kernel accepts beyond those that it can send at once.
+    pub(super) fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        match &*self.0.transport.borrow() {
+            Transport::Plain(stream) => SockRef::from(stream).set_tcp_notsent_lowat(bytes),
+            Transport::Tls(stream) => SockRef::from(stream.get_ref().0.get_ref()).set_tcp_notsent_lowat(bytes),
+        }
+    }
+
+    fn writer<T>(&self, write: impl FnOnce(Pin<&mut (dyn AsyncWrite + Unpin)>) -> T) -> T {
+        match &mut *self.0.transport.borrow_mut() {
+            Transport::Plain(stream) => write(Pin::new(stream)),
+            Transport::Tls(stream) => write(Pin::new(&mut **stream)),
+        }
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, target: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match &mut *self.0.transport.borrow_mut() {
+            Transport::Plain(stream) => Pin::new(stream).poll_read(context, target),
+            Transport::Tls(stream) => Pin::new(&mut **stream).poll_read(context, target),
+        }
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.writer(|writer| writer.poll_write(context, bytes))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(waker) = self.0.waiting.take() {
+            waker.wake();
+        }
+        self.writer(|writer| writer.poll_flush(context))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.writer(|writer| writer.poll_shutdown(context))
+    }
+}
