@@ -138,14 +138,13 @@ impl Tally {
 
     /// Records that the file of a blob is gone, although this node has not deleted it.
     pub(crate) fn note_vanished(&self) {
-        let count = self.vanished() + 1;
-        self.state.lock().vanished = Some((count, Instant::now()));
+        let vanished = &mut self.state.lock().vanished;
+        *vanished = Some((recent(*vanished) + 1, Instant::now()));
     }
 
     /// How many files have vanished, if the last one did so within a day.
     pub(crate) fn vanished(&self) -> u64 {
-        let recent = self.state.lock().vanished.filter(|(_, last)| last.elapsed() < VANISHED_REPORTED_FOR);
-        recent.map_or(0, |(count, _)| count)
+        recent(self.state.lock().vanished)
     }
 
     /// Records that a blob was made durable here. A blob that no repository names yet is counted later.
@@ -226,6 +225,10 @@ impl Tally {
         is_worked_off(state.listed_missing.is_empty(), state.missing.is_empty())
             || is_worked_off(state.listed_surplus.is_empty(), state.surplus.is_empty())
     }
+}
+
+fn recent(vanished: Option<(u64, Instant)>) -> u64 {
+    vanished.filter(|(_, last)| last.elapsed() < VANISHED_REPORTED_FOR).map_or(0, |(count, _)| count)
 }
 
 #[cfg(test)]
