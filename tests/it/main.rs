@@ -57,6 +57,7 @@ mod peers;
 mod placement;
 mod probes;
 mod problems;
+mod production;
 mod recovery;
 mod reference;
 mod referrers;

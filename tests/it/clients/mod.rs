@@ -235,7 +235,7 @@ async fn every_client(urls: Vec<String>, login: Option<String>) -> anyhow::Resul
 }
 
 /// Whether these programs are installed. Says what is skipped; in CI nothing may be.
-fn present(programs: &[&str]) -> anyhow::Result<bool> {
+pub(crate) fn present(programs: &[&str]) -> anyhow::Result<bool> {
     let path = search_path();
     let found = |program: &&str| env::split_paths(&path).any(|folder| folder.join(program).is_file());
     let missing: Vec<_> = programs.iter().copied().filter(|program| !found(program)).collect();
