@@ -87,7 +87,10 @@ fn explanation(found: &DigestUse) -> Vec<String> {
     for place in &found.repositories {
         let name = &place.repository;
         match &place.untagged_due_at {
-            Some(due_at) => lines.push(format!("deleted from {name} after {due_at}: a manifest without a tag")),
+            Some(due_at) => lines.push(format!(
+                "deleted from {name} after {due_at}: a manifest without a tag. It stays for as long as it runs, is blocked or \
+                 is kept by `keep_pulled`"
+            )),
             None if place.is_untagged => {
                 lines.push(format!("kept: an untagged manifest of {name}; no `collect_untagged` rule covers it"));
             }
