@@ -303,11 +303,12 @@ impl Consensus {
         replies.collect()
     }
 
-    /// Where other members may be, or the original of this node: by the membership, and by the configuration.
+    /// Where other members may be, or the original of this node: by the membership, by their own announcements, and by the
+    /// configuration.
     fn known_addresses(&self) -> BTreeSet<String> {
         let members = self.other_members().into_iter().map(|(_, address)| address);
         let former = self.inner.routes.logged(self.node_id()).map(|record| record.peer_address);
-        let all = members.chain(former).chain(self.options().peers.iter().cloned());
+        let all = members.chain(former).chain(self.inner.routes.detours()).chain(self.options().peers.iter().cloned());
         all.filter(|address| *address != self.record().peer_address).collect()
     }
 }

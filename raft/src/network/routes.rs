@@ -44,6 +44,12 @@ impl Routes {
         detours.insert(id, (address.to_owned(), Instant::now()));
     }
 
+    /// The addresses of all detours.
+    pub(crate) fn detours(&self) -> Vec<String> {
+        let detours = self.detours.lock();
+        detours.values().filter(|(_, since)| since.elapsed() < DETOUR_FOR).map(|(address, _)| address.clone()).collect()
+    }
+
     /// Where to call a member that had the record `known`.
     pub(crate) fn address(&self, id: NodeId, known: &NodeRecord) -> String {
         let detour = self.detours.lock().get(&id).filter(|(_, since)| since.elapsed() < DETOUR_FOR).cloned();
