@@ -171,9 +171,14 @@ fn too_many_open_files_are_no_damage() -> Result<()> {
         limit_files(node, "1024:")?;
         scrubbed?;
         ensure!([200, 503].contains(&busy.status), "{busy:?}");
-        let status = cluster.status(cluster.node(1)).await?;
-        let held = status.member(&node.name).and_then(|member| member.blobs.as_ref()).context("its blobs")?;
-        ensure!(held.is_settled(), "{held:?}");
+        // The node could not accept the connections of the others for a while.
+        until_ok(SOON, "the node reports all its blobs", async || {
+            let status = cluster.status(cluster.node(1)).await?;
+            let held = status.member(&node.name).and_then(|member| member.blobs.as_ref()).context("its blobs")?;
+            ensure!(held.is_settled(), "{held:?}");
+            Ok(())
+        })
+        .await?;
         ensure!(!node.log().contains("fetching another copy"), "{}", node.log_tail());
         client.pull_blob("guard/files", &digest).await?;
         Ok(())
