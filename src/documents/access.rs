@@ -11,7 +11,7 @@ use super::account::is_name;
 use super::issuer::is_username;
 use super::references::References;
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::patterns::{self, Names};
 use crate::values::syntax::or_empty;

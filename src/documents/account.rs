@@ -7,7 +7,7 @@ use flotilla_raft::DocumentName;
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
 use crate::values::syntax::or_empty;

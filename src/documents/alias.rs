@@ -4,7 +4,7 @@ use flotilla_raft::RepositoryName;
 use serde::Deserialize;
 
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use crate::values::registry_host;
 
 /// Maps images of another registry to repositories of this one.

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::former_tag::FormerTag;
 use super::image_reference::{ImageReference, lone_digest, misread_digest};
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::name::looks_like_host;
 use crate::values::syntax::or_empty;

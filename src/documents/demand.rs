@@ -7,7 +7,7 @@ use flotilla_raft::DocumentName;
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use crate::timestamp;
 use crate::values::duration;
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::account::is_name;
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use super::{InvalidDocument, authorities, yaml};
 use crate::values::patterns::compile_pattern;
 use crate::values::syntax::or_empty;

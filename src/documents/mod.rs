@@ -31,6 +31,8 @@ pub(crate) mod schema;
 pub(crate) mod settings;
 pub(crate) mod signer;
 mod spelling;
+#[cfg(test)]
+mod stand_ins;
 pub(crate) mod upstreams;
 
 use std::collections::BTreeSet;

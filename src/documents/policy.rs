@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use super::demand::{Attested, Demand};
 use super::image_reference::{lone_digest, misread_digest};
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
 use crate::values::patterns::{self, Names, check_stars};

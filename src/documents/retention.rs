@@ -9,7 +9,7 @@ use flotilla_raft::{RepositoryName, Tag};
 use serde::Deserialize;
 
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use super::{InvalidDocument, check_time, yaml};
 use crate::timestamp;
 use crate::values::patterns::{self, Names, compile_pattern};

@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 
 use super::alias::{Alias, check_alias};
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use super::upstreams::{Named, Upstream, registry_in};
 use super::{InvalidDocument, check_time, numbered, yaml};
 use crate::values::duration;

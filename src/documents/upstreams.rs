@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::alias::{Alias, check_alias};
 #[cfg(test)]
-use super::schema::stand_ins;
+use super::stand_ins;
 use super::{authorities, check_time, yaml};
 use crate::values::registry_host::DOCKER_HUB;
 use crate::values::{credentials, duration, text, url};

@@ -1,8 +1,6 @@
 //! Generates the JSON Schema for editors from the types that read the documents. The reference in the manual is generated
 //! from the schema (`tests/it/reference`).
 
-pub(super) mod stand_ins;
-
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
