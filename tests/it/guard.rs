@@ -172,13 +172,12 @@ fn too_many_open_files_are_no_damage() -> Result<()> {
         scrubbed?;
         ensure!([200, 503].contains(&busy.status), "{busy:?}");
         // The node could not accept the connections of the others for a while.
-        until_ok(SOON, "the node reports all its blobs", async || {
+        let held = until_ok(SOON, "the node reports its blobs", async || {
             let status = cluster.status(cluster.node(1)).await?;
-            let held = status.member(&node.name).and_then(|member| member.blobs.as_ref()).context("its blobs")?;
-            ensure!(held.is_settled(), "{held:?}");
-            Ok(())
+            status.member(&node.name).and_then(|member| member.blobs.clone()).context("its blobs")
         })
         .await?;
+        ensure!(held.is_settled(), "{held:?}");
         ensure!(!node.log().contains("fetching another copy"), "{}", node.log_tail());
         client.pull_blob("guard/files", &digest).await?;
         Ok(())
