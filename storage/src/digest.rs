@@ -223,14 +223,26 @@ pub struct Hasher(State);
 #[derive(Clone)]
 enum State {
     Sha256(sha2::Sha256),
+    /// Without SHA instructions, sha2 falls back to portable code. ring uses vector instructions, and is about twice as fast.
+    Sha256WithVectors(ring::digest::Context),
     Sha512(sha2::Sha512),
+}
+
+fn has_sha_instructions() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return std::arch::is_x86_feature_detected!("sha");
+    #[cfg(target_arch = "aarch64")]
+    return std::arch::is_aarch64_feature_detected!("sha2");
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    false
 }
 
 impl Hasher {
     /// Starts without content.
     pub fn new(algorithm: Algorithm) -> Self {
         Hasher(match algorithm {
-            Algorithm::Sha256 => State::Sha256(sha2::Sha256::new()),
+            Algorithm::Sha256 if has_sha_instructions() => State::Sha256(sha2::Sha256::new()),
+            Algorithm::Sha256 => State::Sha256WithVectors(ring::digest::Context::new(&ring::digest::SHA256)),
             Algorithm::Sha512 => State::Sha512(sha2::Sha512::new()),
         })
     }
@@ -239,6 +251,7 @@ impl Hasher {
     pub fn update(&mut self, bytes: &[u8]) {
         match &mut self.0 {
             State::Sha256(hasher) => hasher.update(bytes),
+            State::Sha256WithVectors(hasher) => hasher.update(bytes),
             State::Sha512(hasher) => hasher.update(bytes),
         }
     }
@@ -249,6 +262,10 @@ impl Hasher {
         let algorithm = match self.0 {
             State::Sha256(hasher) => {
                 raw[..32].copy_from_slice(&hasher.finalize());
+                Algorithm::Sha256
+            }
+            State::Sha256WithVectors(hasher) => {
+                raw[..32].copy_from_slice(hasher.finish().as_ref());
                 Algorithm::Sha256
             }
             State::Sha512(hasher) => {
