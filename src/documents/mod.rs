@@ -31,6 +31,7 @@ pub(crate) mod schema;
 pub(crate) mod settings;
 pub(crate) mod signer;
 mod spelling;
+mod split;
 #[cfg(test)]
 mod stand_ins;
 pub(crate) mod upstreams;
@@ -54,6 +55,8 @@ use retention::RetentionRules;
 use settings::Settings;
 use signer::Signer;
 use spelling::Spelling;
+use split::is_content;
+pub(crate) use split::{join, split};
 use upstreams::Upstream;
 
 use crate::values::syntax;
@@ -278,40 +281,6 @@ fn named_once(documents: &[Document]) -> Result<(), InvalidDocument> {
         Some(twice) => Err(InvalidDocument(format!("there are two documents named {}: remove one", twice.name))),
         None => Ok(()),
     }
-}
-
-/// Splits a text into documents, with the line at which each begins. Comments before the first `---` belong to the
-/// first document. Other documents that contain only comments are skipped.
-pub(crate) fn split(text: &str) -> Vec<(usize, String)> {
-    let mut found = vec![(1, String::new())];
-    for (number, line) in (1..).zip(text.lines()) {
-        let separator = line.strip_prefix("---").map(str::trim);
-        match found.last_mut() {
-            Some((_, document)) if separator.is_none_or(|rest| !rest.is_empty() && !rest.starts_with('#')) => {
-                document.push_str(line);
-                document.push('\n');
-            }
-            _ => found.push((number + 1, String::new())),
-        }
-    }
-    if let [(_, comments), (line, first), ..] = found.as_mut_slice()
-        && !comments.lines().any(is_content)
-    {
-        let comments = comments.trim_start();
-        *line -= comments.lines().count();
-        first.insert_str(0, comments);
-    }
-    found.retain(|(_, document)| document.lines().any(is_content));
-    found.into_iter().map(|(line, document)| (line, format!("{}\n", document.trim_end()))).collect()
-}
-
-fn is_content(line: &str) -> bool {
-    !line.trim().is_empty() && !line.trim_start().starts_with('#')
-}
-
-/// Joins documents into a text that [`parse_all`] can read.
-pub(crate) fn join(texts: impl IntoIterator<Item = String>) -> String {
-    texts.into_iter().collect::<Vec<_>>().join("---\n")
 }
 
 fn check_time(place: impl Display, time: Duration) -> Result<(), InvalidDocument> {
