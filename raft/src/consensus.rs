@@ -241,7 +241,8 @@ impl Consensus {
             let (own, others, last) = known.await.map_err(|problem| StartError::Raft(problem.to_string()))?;
             recognition::check_not_mixed_up(&options, own.as_ref(), &others).map_err(StartError::NotRecognised)?;
             let others: Vec<_> = others.into_iter().map(|(id, other)| (id, other.peer_address)).collect();
-            let recognised = recognition::check(&options, &client, cluster, own.as_ref(), &others);
+            let has_images = !registry.repositories(None, 1)?.is_empty();
+            let recognised = recognition::check(&options, &client, cluster, own.as_ref(), &others, has_images);
             has_moved = own.as_ref().is_some_and(|own| own.peer_address != options.record.peer_address);
             // The report of a copy would discredit its original. The leader compares the log of a node that has moved.
             let witnesses = if has_moved { &[] } else { others.as_slice() };

@@ -118,30 +118,37 @@ pub(crate) async fn check(
     cluster: Option<Uuid>,
     own: Option<&NodeRecord>,
     others: &[(NodeId, String)],
+    has_images: bool,
 ) -> Result<(), String> {
     let configured = &options.record.peer_address;
     if own.is_some_and(|own| own.peer_address != *configured) {
         // It is held, and the leader finds out whether it is a copy. What answers at its old address may be one, too.
-        return check_peers(options, client, cluster).await;
+        return check_peers(options, client, cluster, has_images).await;
     }
     // If the whole machine was copied, the copy has the same address. The others may reach an original that this node does
     // not, if its name resolves to its own machine here.
     let (id, others) = (options.node_id, others.iter().map(|(_, address)| address));
     let pinged = client.call::<_, Pong>(configured, Some(id), Call::Ping, &id, LIMIT);
     let introduced = introduce(client, id, configured, others, LIMIT);
-    let (pong, peers, introduced) = join3(pinged, check_peers(options, client, cluster), introduced).await;
+    let (pong, peers, introduced) = join3(pinged, check_peers(options, client, cluster, has_images), introduced).await;
     pong.ok().and_then(|pong| twin(id, configured, &pong)).map_or(Ok(()), Err).and(peers).and(introduced)
 }
 
 /// Checks that this node's peers are not all strangers.
-async fn check_peers(options: &Options, client: &RaftClient, cluster: Option<Uuid>) -> Result<(), String> {
+async fn check_peers(options: &Options, client: &RaftClient, cluster: Option<Uuid>, has_images: bool) -> Result<(), String> {
     if let Some(cluster) = cluster
         && let Verdict::Foreign(other) = ask_peers(options, client, cluster).await
     {
+        let advice = if has_images {
+            "Keep this directory, because it has images that the peers may lack. Only if `flotilla status` on the peers says \
+             that their registry is empty, restart them with new directories"
+        } else {
+            "This directory has no images, as if the node had once started without `peers`. To let it join them, rename the \
+             directory, copy the cluster secret back if it was in there, and start the node again"
+        };
         return Err(format!(
             "this data directory belongs to cluster {cluster}, but all peers belong to other clusters, such as \
-             {other}: correct `peers` or `data_dir`. Keep this directory: the peers may not have its images. If they have \
-             formed a new, empty cluster by mistake, restart them with new directories"
+             {other}: correct `peers` or `data_dir`. {advice}"
         ));
     }
     Ok(())
