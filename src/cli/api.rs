@@ -1,7 +1,5 @@
 //! The HTTP client of the subcommands that talk to a running node.
 
-mod stored;
-
 use std::collections::HashMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -49,15 +47,14 @@ const HEADING: &str = "Connection options";
 /// The nodes to send requests to.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct Node {
-    /// URLs of one or more nodes, separated by commas; the first one that answers is used. Default: the registry of
-    /// `flotilla login`; with a cluster secret or without a login, port 5000 of this machine
+    /// URLs of one or more nodes, separated by commas; the first one that answers is used. Default: port 5000 of this
+    /// machine
     // Not a default value of clap, which would show the option as required in its errors.
     #[arg(long = "url", env = "FLOTILLA_URL", value_name = "URL,…", value_delimiter = ',', value_parser = listed_url)]
     #[arg(help_heading = HEADING, hide_env_values = true)]
     urls: Vec<Url>,
 
-    /// The user to log in as. Without a password, the command asks for it. Default: the cluster secret, if this
-    /// machine has it, or else the stored login for the host
+    /// The user to log in as. Without a password, the command asks for it. Default: the cluster secret, if this machine has it
     #[arg(long, env = "FLOTILLA_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     #[arg(help_heading = HEADING)]
     user: Option<UserOption>,
@@ -68,14 +65,10 @@ pub(super) struct Node {
     secret_file: Option<PathBuf>,
 
     /// Certificate authority of the nodes (PEM), in addition to those of this machine; default: the one in the cluster
-    /// secret, if this machine has it, or else that of `flotilla login`
+    /// secret, if this machine has it
     #[arg(long, env = "FLOTILLA_CA", value_name = "FILE")]
     #[arg(help_heading = HEADING, value_parser = path::option())]
     node_ca: Option<PathBuf>,
-
-    /// Whether to use neither the cluster secret in its default place nor a stored login.
-    #[arg(skip)]
-    has_no_defaults: bool,
 
     #[arg(skip)]
     learned: Arc<Learned>,
@@ -94,7 +87,6 @@ struct Learned {
     probed: AtomicBool,
     /// The cluster that asked for a proof.
     cluster: OnceLock<Uuid>,
-    stored: stored::StoredLogins,
 }
 
 /// Where `flotilla serve` stores the cluster secret by default.
@@ -165,7 +157,13 @@ struct OneError {
 impl Node {
     /// A node on this machine, to which the secret file proves that its user is an administrator.
     pub(super) fn with_secret(url: &str, secret_file: PathBuf) -> Option<Self> {
-        Some(Self { urls: vec![url.parse().ok()?], secret_file: Some(secret_file), ..Self::default() })
+        Some(Self {
+            urls: vec![url.parse().ok()?],
+            user: None,
+            secret_file: Some(secret_file),
+            node_ca: None,
+            learned: Arc::default(),
+        })
     }
 
     /// Another node, to which the same user logs in.
@@ -173,13 +171,13 @@ impl Node {
         Some(Self { urls: vec![url.parse().ok()?], learned: Arc::default(), ..self.clone() })
     }
 
-    /// The URLs from the command line, or those of the chosen registry, or the default ones.
+    /// The URLs from the command line, or the default ones.
     pub(super) fn urls(&self) -> &[Url] {
         static DEFAULT: LazyLock<Vec<Url>> = LazyLock::new(|| {
             let local = ["http://127.0.0.1:5000", "https://127.0.0.1:5000"];
             local.iter().filter_map(|url| url.parse().ok()).collect()
         });
-        if self.urls.is_empty() { self.chosen().map_or(&DEFAULT, |chosen| chosen.address.urls()) } else { &self.urls }
+        if self.urls.is_empty() { &DEFAULT } else { &self.urls }
     }
 
     /// Sends a request to the first node that answers. `path` includes the query. There is no time limit for the
@@ -193,7 +191,6 @@ impl Node {
         path: &str,
         fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> anyhow::Result<Response> {
-        self.check_choice()?;
         let first = self.urls().first().context("--url is empty")?;
         self.execute(fill(self.client(first)?.request(method, joined(first, path)?)).build()?).await
     }
@@ -211,19 +208,13 @@ impl Node {
                 return Ok(answer);
             }
         }
-        // A stored login is only for one host, so it is added for each attempt.
-        if !self.uses_stored_logins()
-            && let Some(authorization) = self.authorization(request.url())?
-        {
+        if let Some(authorization) = self.authorization(request.url())? {
             request.headers_mut().insert(AUTHORIZATION, authorization);
         }
         let again = request.try_clone();
         let answer = self.try_each(request).await?;
         if answer.status() != StatusCode::UNAUTHORIZED || self.user.is_some() {
             return Ok(answer);
-        }
-        if self.own_login().is_some() {
-            return self.after_refusal(answer, again).await;
         }
         let challenge = answer.headers().get(WWW_AUTHENTICATE).and_then(|challenge| challenge.to_str().ok());
         let service = challenge.and_then(|challenge| challenge.split_once("service=\"")?.1.split('"').next());
@@ -262,9 +253,9 @@ impl Node {
         Some((cluster, self.proof_for(cluster, answer.url()).ok()??))
     }
 
-    /// Whether a user was named, a login is stored, or a node has asked for a login.
+    /// Whether a user was named, or a node has asked for a login.
     pub(super) fn has_login(&self) -> bool {
-        self.user.is_some() || self.learned.cluster.get().is_some() || self.own_login().is_some()
+        self.user.is_some() || self.learned.cluster.get().is_some()
     }
 
     /// The header that logs in to a node: with the name and password, or with a proof of the cluster secret, which is
@@ -275,7 +266,7 @@ impl Node {
     pub(super) fn authorization(&self, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
         match &self.user {
             Some(user) => Ok(Some(HeaderValue::try_from(format!("Basic {}", STANDARD.encode(user.credentials())))?)),
-            None => Ok(self.proof(url)?.or_else(|| self.stored_authorization(url))),
+            None => self.proof(url),
         }
     }
 
@@ -291,7 +282,7 @@ impl Node {
     }
 
     fn secret_file(&self) -> Option<&Path> {
-        let default = Some(Path::new(SECRET_FILE)).filter(|file| !self.has_no_defaults && file.exists());
+        let default = Some(Path::new(SECRET_FILE)).filter(|file| file.exists());
         self.secret_file.as_deref().or(default)
     }
 
@@ -316,10 +307,7 @@ impl Node {
             _ if url.scheme() == "http" => return Ok(client),
             (Some(file), _) => pem::certificates(file)?,
             (None, Some(file)) => Pem::parse(secret::read(file)?.authority.as_bytes())?.certificates()?,
-            (None, None) => match self.remembered(url).and_then(|registry| registry.ca.as_ref()) {
-                Some(authority) => Pem::parse(authority.as_bytes())?.certificates()?,
-                None => return Ok(client),
-            },
+            (None, None) => return Ok(client),
         };
         let authority = authority.iter().map(|found| Certificate::from_der(found)).collect::<Result<Vec<_>, _>>()?;
         Ok(client.tls_certs_merge(authority))
@@ -349,7 +337,6 @@ impl Node {
             let copy = request.as_ref().and_then(Request::try_clone);
             let Some(mut attempt) = copy.or_else(|| request.take()) else { break };
             *attempt.url_mut() = joined(url, &path)?;
-            attempt.headers_mut().extend(self.stored_authorization(url).map(|login| (AUTHORIZATION, login)));
             match self.client(url)?.execute(attempt).await {
                 Ok(answer) if answer.headers().contains_key(FLOTILLA_NOT_READY) => unready = Some(answer),
                 Ok(answer) => {
@@ -371,12 +358,8 @@ impl Node {
         if let Some(answer) = unready {
             return Ok(answer);
         }
-        let advice = match (is_listening || self.has_no_defaults, self.urls.is_empty() && self.chosen().is_some()) {
-            (true, _) => "",
-            (false, true) => ". This is the registry of `flotilla login`; --url specifies another node",
-            (false, false) => ". Use --url or FLOTILLA_URL to specify a running node, or run `flotilla login URL`",
-        };
-        bail!(NoAnswer(format!("No answer from {}{advice}", silent.join(" or "))))
+        ensure!(!is_listening, "No answer from {}", silent.join(" or "));
+        bail!("No answer from {}. Use --url or FLOTILLA_URL to specify a running node", silent.join(" or "))
     }
 
     fn cause(&self, error: &reqwest::Error) -> String {
@@ -437,7 +420,7 @@ impl Node {
 }
 
 /// Whether nobody on the network can read a request to this URL.
-pub(super) fn is_private(url: &Url) -> bool {
+fn is_private(url: &Url) -> bool {
     url.scheme() == "https" || is_loopback(url)
 }
 
@@ -463,11 +446,6 @@ fn cause(error: &reqwest::Error) -> String {
     };
     format!("{failure}{advice}")
 }
-
-/// No node has answered, or none can serve the request for now. This has an exit status of its own.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct NoAnswer(pub(super) String);
 
 /// Why a request failed.
 pub(super) enum Failure {
@@ -553,17 +531,13 @@ pub(super) async fn accepted(answer: Response) -> anyhow::Result<Response> {
     }
     let body = answer.text().await.unwrap_or_default();
     let advice = match status {
-        StatusCode::UNAUTHORIZED => ". Run `flotilla login URL`, or use --user NAME or --secret-file FILE",
-        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-            bail!(NoAnswer(refusal(status, &body)))
-        }
+        StatusCode::UNAUTHORIZED => ". Use --user NAME, or --secret-file where the cluster secret is",
         _ => "",
     };
     bail!("{}{advice}", refusal(status, &body))
 }
 
-/// The reason in the body of an error.
-pub(super) fn refusal(status: StatusCode, body: &str) -> String {
+fn refusal(status: StatusCode, body: &str) -> String {
     match serde_json::from_str::<Errors>(body) {
         Ok(Errors { errors }) if !errors.is_empty() => {
             let reason = |error: OneError| match error.code.as_str() {

@@ -156,15 +156,6 @@ impl HttpError {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, Code::SizeInvalid, format!("the body is larger than {limit} bytes"))
     }
 
-    /// Replaces the message if this is [`Self::too_large`], for callers that know what to do about it.
-    pub(crate) fn if_too_large(self, message: impl FnOnce() -> String) -> Self {
-        if self.status == StatusCode::PAYLOAD_TOO_LARGE {
-            Self::new(self.status, Code::SizeInvalid, message())
-        } else {
-            self
-        }
-    }
-
     /// 408 for a body that stalls or arrives too slowly.
     pub(crate) fn stalled() -> Self {
         Self::new(StatusCode::REQUEST_TIMEOUT, Code::SizeInvalid, "the body arrived too slowly")
@@ -283,13 +274,6 @@ impl From<LoginError> for HttpError {
             LoginError::WrongPassword
             | LoginError::Expired { .. }
             | LoginError::InvalidIdToken(_)
-            | LoginError::NoAccounts
-            | LoginError::InvalidPersonalToken
-            | LoginError::PersonalTokenExpired(_)
-            | LoginError::Revoked
-            | LoginError::Ended
-            | LoginError::SignOn(_)
-            | LoginError::NoSession
             | LoginError::InvalidToken
             | LoginError::Malformed => Self::unauthorized(message),
             LoginError::TooManyFailures(wait) => {
@@ -297,7 +281,7 @@ impl From<LoginError> for HttpError {
                     .header(RETRY_AFTER, decimal(wait.as_secs()))
             }
             LoginError::Busy => Self::busy(message),
-            LoginError::Unavailable(_) | LoginError::NotUpgraded => Self::unavailable(message),
+            LoginError::Unavailable(_) => Self::unavailable(message),
             LoginError::Storage(error) => error.into(),
         }
     }

@@ -277,8 +277,7 @@ impl Drop for Record {
             "answered"
         );
         // Open pages update themselves, and would fill the log.
-        let is_view = is_page(&self.path) && self.method.is_safe() && self.status < 400;
-        let is_view = is_view && !self.path.starts_with("/login/callback/");
+        let is_view = is_page(&self.path) && self.path != "/login" && self.status < 400;
         if let Some(audited) = self.audit.as_ref().filter(|_| !is_view) {
             // Anonymous clients can have an access token, too.
             let client = audited.client.as_ref().filter(|client| !client.name().is_empty());

@@ -5,7 +5,6 @@
 //! trusted completely.
 
 mod file;
-mod sealed;
 #[cfg(test)]
 mod tests;
 mod tls;

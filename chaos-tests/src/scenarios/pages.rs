@@ -173,14 +173,10 @@ impl Browser {
 
     /// Logs in to a node.
     async fn log_in(&self, window: &WebDriver, node: &Node) -> anyhow::Result<()> {
-        window.goto(format!("{}/login", node.url)).await?;
-        // Browsers send a cookie to all ports of a host, so the session of another node counts here.
-        if let Some(name) = window.find_all(By::Name("name")).await?.first() {
-            name.send_keys("alice").await?;
-            window.find(By::Name("password")).await?.send_keys(format!("{}\n", self.password)).await?;
-        }
-        window.query(By::LinkText("user:alice")).first().await?;
-        Ok(())
+        let address = node.url.replace("http://", &format!("http://alice:{}@", self.password));
+        window.goto(format!("{address}/login")).await?;
+        // Scripts cannot load anything from an address that contains a password.
+        Ok(window.goto(&node.url).await?)
     }
 }
 

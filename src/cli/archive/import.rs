@@ -6,10 +6,12 @@ mod present;
 mod provider;
 mod tags;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -25,13 +27,12 @@ use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
 use super::holdings::elsewhere;
 use super::inventory::{ImageKey, Inventory, Parts};
-use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index};
+use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
 use super::missing::Missing;
 use super::other_registry::{OtherRegistry, REFERRERS_MAX};
 use super::store::Archive;
 use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::output::{complain, counted, say};
-use crate::cli::progress::{Amount, ProgressBar};
 use crate::image::{Descent, Manifest, is_index};
 use crate::oci::restore::Restore;
 use crate::remote::RemoteReferrer;
@@ -43,6 +44,9 @@ pub(in crate::cli) use options::Import;
 
 /// How many images are pushed at a time.
 const PUSHES: usize = 8;
+
+/// How often a long import reports its progress.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// What an import needs to know about its source.
 struct ImportSource {
@@ -137,24 +141,17 @@ impl Import {
         let missing = Missing::default();
         let done = self.import_all(&missing).await;
         missing.print();
-        let (manifests, Changed { count, conflicts }) = done?;
+        let Changed { conflicts, .. } = done?;
         conflicts.iter().for_each(complain);
         if !conflicts.is_empty() {
             let were = if conflicts.len() == 1 { "was" } else { "were" };
             let conflicts = counted(conflicts.len(), "tag");
             complain(format_args!("{conflicts} {were} not changed. Use --overwrite to change such tags"));
         }
-        self.format.report(&serde_json::json!({
-            "manifests": manifests,
-            "changed_tags": count,
-            "conflicts": conflicts,
-            "complete": missing.is_empty(),
-        }))?;
         Ok(if conflicts.is_empty() && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    /// Returns how many manifests were imported, and what became of the tags.
-    async fn import_all(&self, missing: &Missing) -> anyhow::Result<(usize, Changed)> {
+    async fn import_all(&self, missing: &Missing) -> anyhow::Result<Changed> {
         let is_registry = self.archive.starts_with("http://") || self.archive.starts_with("https://");
         let mut export = None;
         let (provider, found) = match is_registry {
@@ -224,16 +221,16 @@ impl Import {
         let tags = tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None));
         let images = images.into_iter().map(|(to, image)| (to, Some(image))).chain(tags).collect();
         let images = self.copy_all(&source, &registry, images).await;
-        let imported = registry.imported.lock().len();
+        let imported = counted(registry.imported.lock().len(), "manifest");
         let fetched = source.export.is_some().then(|| registry.fetched.into_inner());
         let changed = self.change_tags(&source.provider, images, fetched).await?;
-        say(format_args!("Imported {}; changed {}.", counted(imported, "manifest"), counted(changed.count, "tag")));
+        say(format_args!("Imported {imported}; changed {}.", counted(changed.count, "tag")));
         for document in documents {
             if let Provider::Archive(archive, _) = &source.provider {
                 self.apply_documents(archive, &document).await?;
             }
         }
-        Ok((imported, changed))
+        Ok(changed)
     }
 
     /// Copies images, unless the registry has them. Returns those that are complete.
@@ -246,7 +243,7 @@ impl Import {
         registry: &Present,
         images: Vec<(Destination, Option<Descriptor>)>,
     ) -> Vec<(Destination, Descriptor)> {
-        let progress = ProgressBar::start("imported", Amount::Images(images.len() as u64));
+        let (total, reported) = (images.len(), &Cell::new(Instant::now()));
         let outcomes = &Mutex::new(BTreeMap::new());
         let copies = stream::iter(images).enumerate().map(|(number, (to, image))| async move {
             let image = match (image, &source.provider, &to.tag) {
@@ -267,7 +264,13 @@ impl Import {
             }
             Some((number, (to, image)))
         });
-        let copies = copies.buffer_unordered(PUSHES).inspect(|_| progress.add(1)).filter_map(future::ready);
+        let copies = copies.buffer_unordered(PUSHES).enumerate().filter_map(|(done, image)| {
+            if reported.get().elapsed() > REPORT_EVERY {
+                complain(format_args!("{} of {} done", done + 1, counted(total, "image")));
+                reported.set(Instant::now());
+            }
+            future::ready(image)
+        });
         let images: BTreeMap<_, _> = copies.collect().await;
 
         let (outcomes, mut failed) = (outcomes.lock(), BTreeMap::<_, (_, Vec<&str>)>::new());
@@ -342,18 +345,18 @@ impl Import {
                 !is_archive,
                 "{archive} has no {INDEX}: copy the newest file in {archive}/{EXPORTS} to {archive}/{INDEX}"
             );
-            bail!(
-                "{archive} is not an archive: it has no {INDEX}. Name exactly the place that `flotilla export` was given"
-            );
+            bail!("{archive} is not an archive: it has no {INDEX}");
         }
         let Some(revision) = self.revision else { return archive.get(INDEX).await };
+        let mut others = Vec::new();
         for export in archive.list(EXPORTS).await? {
             let index: Index = archive.get(export.location.as_ref()).await?;
-            if index.revision() == Some(revision) {
-                return Ok(index);
+            match index.annotations.get(REVISION) {
+                Some(found) if *found == revision.to_string() => return Ok(index),
+                other => others.extend(other.cloned()),
             }
         }
-        bail!("{archive} has no export of revision {revision}; `flotilla export list {archive}` prints all")
+        bail!("{archive} has no export of revision {revision}; it has [{}]", others.join(", "))
     }
 
     /// Where an image belongs.

@@ -8,7 +8,6 @@ mod holdings;
 mod import;
 mod inventory;
 mod layout;
-mod list;
 mod listing;
 mod missing;
 mod other_registry;
