@@ -345,7 +345,9 @@ impl Import {
                 !is_archive,
                 "{archive} has no {INDEX}: copy the newest file in {archive}/{EXPORTS} to {archive}/{INDEX}"
             );
-            bail!("{archive} is not an archive: it has no {INDEX}");
+            bail!(
+                "{archive} is not an archive: it has no {INDEX}. Name exactly the place that `flotilla export` was given"
+            );
         }
         let Some(revision) = self.revision else { return archive.get(INDEX).await };
         let mut others = Vec::new();
