@@ -234,7 +234,9 @@ impl BlockCommand {
         plan.used_by.iter().for_each(|user| say(format_args!("  used by    {user}")));
         plan.pods.iter().for_each(|pod| say(format_args!("  used by    Pod {pod}")));
         match self.pulls(&plan.digests).await {
-            Ok(pulls) if pulls.is_empty() => say("  No pulls are recorded. (Only nodes with logins keep an audit log.)"),
+            Ok(pulls) if pulls.is_empty() => {
+                say("  No pulls are recorded. (Only nodes with logins keep an audit log.)")
+            }
             Ok(pulls) => pulls.iter().for_each(|line| say(format_args!("  pulled by  {line}"))),
             Err(error) => complain(format_args!("warning: cannot read the audit log: {error:#}")),
         }

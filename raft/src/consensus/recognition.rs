@@ -135,7 +135,12 @@ pub(crate) async fn check(
 }
 
 /// Checks that this node's peers are not all strangers.
-async fn check_peers(options: &Options, client: &RaftClient, cluster: Option<Uuid>, has_images: bool) -> Result<(), String> {
+async fn check_peers(
+    options: &Options,
+    client: &RaftClient,
+    cluster: Option<Uuid>,
+    has_images: bool,
+) -> Result<(), String> {
     if let Some(cluster) = cluster
         && let Verdict::Foreign(other) = ask_peers(options, client, cluster).await
     {
