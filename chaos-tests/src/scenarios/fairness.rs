@@ -91,7 +91,12 @@ async fn flood_each(cluster: &Cluster, duration: Duration) -> Result<()> {
     let url = cluster.node(0).url.clone();
     let (other, robot) = prepare(cluster, &url).await?;
     let image = Image::random(&mut rand::rng(), &[100_000]);
-    let pushed = other.connect().push("team/first", "v1", &image, Way::Put).await?;
+    // On a fast machine, the other client fills more than its share of the audit log, too.
+    let quiet = cluster
+        .client()
+        .only(0)
+        .logged_in("quiet", &add(cluster, &["robot", "add", "quiet", "--group", "admins"]).await?);
+    let pushed = quiet.push("team/first", "v1", &image, Way::Put).await?;
     let mut broken = Vec::new();
     println!("{:<18} {:>25} {:>25} {:>25} {:>25}", "p99, failed/all", "pulls", "pushes", "lists and watches", "probes");
     for (flood, subject) in FLOODS {
