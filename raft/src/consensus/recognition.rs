@@ -145,8 +145,8 @@ async fn check_peers(
         && let Verdict::Foreign(other) = ask_peers(options, client, cluster).await
     {
         let advice = if has_images {
-            "Keep this directory, because it has images that the peers may lack. Only if `flotilla status` on the peers says \
-             that their registry is empty, restart them with new directories"
+            "Keep this directory, because it has images that the peers may lack. Only if `flotilla repository list` on \
+             the peers shows no repositories, restart them with new directories"
         } else {
             "This directory has no images, as if the node had once started without `peers`. To let it join them, rename the \
              directory, copy the cluster secret back if it was in there, and start the node again"
