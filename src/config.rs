@@ -71,6 +71,10 @@ pub(crate) struct Config {
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: PathBuf,
 
+    /// Directory with the secrets that documents name. The client secrets of issuers are in its subdirectory `issuers`
+    #[arg(long, value_name = "DIR", default_value = "/etc/flotilla/secrets")]
+    pub(crate) secrets_dir: PathBuf,
+
     /// Number of nodes that form a new cluster, 1 to 7; ignored once the cluster exists; default: the number of peers
     #[arg(long, value_name = "NODES", value_parser = voters)]
     pub(crate) initial_cluster_size: usize,

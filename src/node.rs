@@ -94,7 +94,7 @@ impl Node {
         let fetcher = Fetcher::new(blobs.clone(), oci.clone(), upkeep.clone());
         let needs_login = config.auth != Auth::Off;
         let issuer = kubernetes.clone().filter(|_| needs_login);
-        let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), needs_login, issuer);
+        let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), &config, issuer);
         let admission = Arc::new(Admission::new(
             config.clone(),
             consensus.clone(),

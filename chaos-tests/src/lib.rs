@@ -10,6 +10,7 @@
 #![warn(missing_docs)]
 
 pub mod balancer;
+mod browser;
 pub mod checkers;
 pub mod cluster;
 pub mod dev;
@@ -18,6 +19,7 @@ pub mod distribution;
 pub mod fixture;
 pub mod generated;
 pub mod history;
+pub mod issuer;
 pub mod kubernetes;
 pub mod life;
 pub mod machines;

@@ -138,6 +138,11 @@ upstreams:
   # /etc/flotilla/upstreams/config.json
   credentials: ""
 
+# Secrets whose keys documents can name
+secretFiles:
+  # A Secret with the client secrets for single sign-on. See docs/sign-on.md
+  issuers: ""
+
 # Regular backups of everything, to an S3 bucket or a volume. See docs/backup.md
 backup:
   enabled: false

@@ -72,6 +72,13 @@ pub const REQUEUED_HISTORY: u32 = 7;
 /// A signer can have an Ed25519 key.
 pub const ED25519_SIGNERS: u32 = 7;
 
+/// Documents can have text such as `12e4567` without quotes, and can use an anchor any number of times.
+pub const LENIENT_YAML: u32 = 7;
+
+/// An issuer can offer a login in the browser, people have personal tokens that can be revoked, and passwords can have
+/// bcrypt hashes.
+pub const SIGN_ON: u32 = 7;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

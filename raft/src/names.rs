@@ -190,7 +190,7 @@ impl FromStr for DocumentName {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        let only = matches!(text, "settings" | "access" | "retention").then_some((text, "default"));
+        let only = matches!(text, "settings" | "access" | "retention" | "revocations").then_some((text, "default"));
         let (kind, name) = text.split_once('/').or(only).ok_or(InvalidName::Document)?;
         match is_subdomain(kind) && is_subdomain(name) {
             true => Ok(Self(format!("{kind}/{name}").into())),

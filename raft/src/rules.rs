@@ -313,6 +313,12 @@ impl Rules {
         self.immutable_by(repository, tag).find(|(_, pattern)| !is_signature || is_meant(pattern)).map(|(name, _)| name)
     }
 
+    /// The names of the rules that make tags of a repository immutable, with their patterns for tags.
+    pub fn immutable_in<'a>(&'a self, repository: &RepositoryName) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let covering = self.immutable_tags.iter().filter(|(_, names, _)| names.is_match(repository.as_str()));
+        covering.map(|(name, _, tags)| (name.as_str(), tags.as_str()))
+    }
+
     /// The names of the rules that cover a tag, with their patterns for tags.
     fn immutable_by<'a>(&'a self, repository: &RepositoryName, tag: &Tag) -> impl Iterator<Item = (&'a str, &'a str)> {
         let all = self.immutable_tags.iter();

@@ -1,7 +1,7 @@
 //! The accounts and access rules in force, read from their documents.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +14,13 @@ use super::{ADMINS, LoginError, OPERATOR};
 use crate::documents::access::{ANONYMOUS, AccessRules, Permission};
 use crate::documents::account::{Robot, User};
 use crate::documents::in_force::InForce;
-use crate::documents::issuer::Issuer;
+use crate::documents::issuer::{BrowserLogin, Issuer, TOKEN_LIFETIME_MAX};
+use crate::documents::revocations::Revocations;
 use crate::kubernetes::ServiceAccount;
 use crate::secret::Secret;
 
 /// The kinds of documents that are read here.
-pub(super) const KINDS: [&str; 4] = ["access", "user", "robot", "issuer"];
+pub(super) const KINDS: [&str; 5] = ["access", "user", "robot", "issuer", "revocations"];
 
 /// Who sent a request.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -63,6 +64,8 @@ pub(super) struct Accounts {
     /// With the revisions of their documents.
     issuers: Vec<(u64, Arc<Issuer>)>,
     rules: Arc<AccessRules>,
+    /// `None` if their document is unreadable.
+    revocations: Option<Arc<Revocations>>,
 }
 
 /// Why a client may do something.
@@ -99,7 +102,8 @@ impl Accounts {
         let cluster = registry.cluster_id()?.unwrap_or_default();
         let issuers =
             documents.issuers(registry)?.into_iter().map(|issuer| (issuer.revision, issuer.content)).collect();
-        let mut accounts = Self { cluster, changed, issuers, rules: documents.access(registry)?, ..Self::default() };
+        let (rules, revocations) = (documents.access(registry)?, documents.revocations(registry)?);
+        let mut accounts = Self { cluster, changed, issuers, rules, revocations, ..Self::default() };
         documents.users(registry)?.iter().for_each(|user| accounts.add_user(&user.content, user.revision));
         documents.robots(registry)?.iter().for_each(|robot| accounts.add_robot(&robot.content, robot.revision));
         Ok(accounts)
@@ -140,9 +144,12 @@ impl Accounts {
     /// When the password or token expires that a client had exchanged for this access token; `None` if never.
     ///
     /// # Errors
-    /// It is no longer accepted: the account was deleted, or has other credentials now.
+    /// It is no longer accepted: the account was deleted or revoked, or has other credentials now.
     pub(super) fn expiry(&self, claims: &Claims, secret: &Secret) -> Result<Option<Duration>, LoginError> {
         let who = &claims.who;
+        if self.revoked_ms(who).unwrap_or_default() > claims.revoked_ms.unwrap_or_default() {
+            return Err(LoginError::InvalidToken);
+        }
         if claims.source.is_some() {
             let mut credentials = self.credentials(who, &claims.groups).into_iter();
             let found = credentials.find(|(credential, _)| claims.is_from(credential, secret));
@@ -151,6 +158,39 @@ impl Accounts {
         let revision = self.account(who).map(|account| account.revision).or_else(|| self.issuer_revision(who));
         let is_unchanged = who.is_empty() || revision == Some(claims.credential);
         if is_unchanged { Ok(None) } else { Err(LoginError::InvalidToken) }
+    }
+
+    /// When a client was last revoked, in milliseconds since the Unix epoch; 0 if never, `None` if that is unknown.
+    pub(super) fn revoked_ms(&self, client: &str) -> Option<u64> {
+        self.revocations.as_ref().map(|revocations| revocations.last_ms(client))
+    }
+
+    /// How long the personal tokens of a user last; `None` if the user cannot have any.
+    pub(super) fn token_lifetime(&self, client: &str) -> Option<Duration> {
+        match self.issuer_of(client) {
+            Some(issuer) => issuer.login.as_ref().map(|login| login.token_lifetime),
+            None => self.account(client).map(|_| TOKEN_LIFETIME_MAX),
+        }
+    }
+
+    /// The issuers that offer a login in the browser.
+    pub(super) fn logins(&self) -> impl Iterator<Item = (&Issuer, &BrowserLogin)> {
+        self.issuers.iter().filter_map(|(_, issuer)| Some((&**issuer, issuer.login.as_ref()?)))
+    }
+
+    /// The issuer that gave a client its name.
+    pub(super) fn issuer_of(&self, client: &str) -> Option<&Issuer> {
+        self.issuer(client).map(|(_, issuer)| &**issuer)
+    }
+
+    /// What the access rules allow a client, as permissions with the pattern that each is for, if any.
+    pub(super) fn granted(&self, identity: &Identity) -> BTreeSet<(Permission, Option<&str>)> {
+        self.rules.granted(&identity.subjects)
+    }
+
+    /// Whether there is no user, robot or issuer.
+    pub(super) fn is_empty(&self) -> bool {
+        self.known.is_empty() && self.issuers.is_empty()
     }
 
     /// An account that has a document.
@@ -217,7 +257,8 @@ pub(super) mod tests {
                 "kind: access
 rules:
 - {who: [anonymous], may: pull, repositories: ['public/**']}
-- {who: ['group:payments', 'user:corp/eve', 'serviceaccount:prod/*'], may: push, repositories: ['payments/**']}"
+- {who: ['group:payments', 'user:corp/eve', 'serviceaccount:prod/*'], may: push, repositories: ['payments/**']}
+- {who: ['user:bob'], may: push, repositories: [shop, 'web/*']}"
                     .to_owned(),
             ),
         ] {

@@ -8,8 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
-use http_body_util::{BodyExt as _, Limited};
+use anyhow::Context as _;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::errors::{Error as TokenError, ErrorKind};
@@ -19,13 +18,12 @@ use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation, decode, 
 use parking_lot::Mutex;
 use ring::signature::{self as crypto, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tokio::runtime::Handle;
 
 use super::LoginError;
-use crate::documents::authorities;
-use crate::documents::issuer::{Issuer, is_safe, same_url};
+use super::discovery::{OpenId, discover};
+use crate::documents::issuer::Issuer;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
 
 /// What the tokens of ServiceAccounts must name as their audience.
@@ -41,9 +39,6 @@ const RETRY_EVERY: Duration = Duration::from_secs(5);
 
 /// How long an attempt may take.
 const FETCH_LIMIT: Duration = Duration::from_secs(5);
-
-/// The maximum size of an issuer's response, in bytes.
-const RESPONSE_MAX: usize = 256 << 10;
 
 /// The issuer that a password names if it is a JSON Web Token. Nothing about it has been verified.
 pub(super) fn named_issuer(password: &str) -> Option<String> {
@@ -85,11 +80,18 @@ struct OpenIdServer {
 /// The public keys of an issuer.
 struct PublicKeys {
     /// With the time when they were fetched.
-    known: Mutex<Option<(Arc<JwkSet>, Instant)>>,
+    known: Mutex<Option<(Published, Instant)>>,
     /// The last attempt. Locked during an attempt.
     tried: tokio::sync::Mutex<Option<Attempt>>,
     /// Where attempts run and wait for each other. On a worker that is busy with clients, they would take too long.
     runtime: Handle,
+}
+
+/// What an issuer publishes.
+struct Published {
+    keys: JwkSet,
+    /// `None` for Kubernetes.
+    server: Option<Arc<OpenId>>,
 }
 
 /// An attempt to fetch keys.
@@ -118,6 +120,35 @@ impl Issuers {
     /// # Errors
     /// It is invalid, has expired, or is for another audience.
     pub(super) async fn verify(&self, token: &str, issuer: Option<&Issuer>) -> Result<Verified, LoginError> {
+        let claims = self.claims(token, issuer).await?;
+        let Some(issuer) = issuer else {
+            let account = claims.get("sub").and_then(Value::as_str).and_then(ServiceAccount::of_subject);
+            let name = account.ok_or_else(|| refused("it does not belong to a ServiceAccount"))?.to_string();
+            return Ok(Verified { name, groups: Vec::new() });
+        };
+        Ok(Verified { name: issuer.user(&claims).map_err(refused)?, groups: issuer.groups(&claims) })
+    }
+
+    /// The endpoints of an issuer.
+    ///
+    /// # Errors
+    /// It has never answered.
+    pub(super) async fn discover(&self, issuer: &Issuer) -> Result<Arc<OpenId>, LoginError> {
+        let server = OpenIdServer { url: issuer.url.clone(), ca: issuer.ca.clone() };
+        let (keys, source) = (self.keys(Some(server.clone())), KeySource::OpenId(server));
+        let found = keys.look_up(&source, |published| published.server.clone()).await;
+        found.ok().flatten().ok_or_else(|| LoginError::Unavailable(format!("the issuer {}", issuer.url)))
+    }
+
+    fn keys(&self, server: Option<OpenIdServer>) -> Arc<PublicKeys> {
+        self.0.keys.lock().entry(server).or_insert_with(|| PublicKeys::new(&self.0.runtime)).clone()
+    }
+
+    /// The claims of a token of this issuer, or of Kubernetes if there is none.
+    ///
+    /// # Errors
+    /// As [`Self::verify`].
+    pub(super) async fn claims(&self, token: &str, issuer: Option<&Issuer>) -> Result<Map<String, Value>, LoginError> {
         let unknown_issuer = || {
             let named = named_issuer(token).unwrap_or_default().escape_default().to_string();
             refused(format!("its issuer is unknown here: {named:.200}"))
@@ -129,8 +160,7 @@ impl Issuers {
             (None, None) => return Err(unknown_issuer()),
         };
         let header = decode_header(token).map_err(|error| refused(reason(&error, "")))?;
-        let keys = self.0.keys.lock().entry(server).or_insert_with(|| PublicKeys::new(&self.0.runtime)).clone();
-        let key = match keys.find(&source, header.kid.as_deref()).await {
+        let key = match self.keys(server).find(&source, header.kid.as_deref()).await {
             Ok(None) if issuer.is_none() => return Err(unknown_issuer()),
             Ok(key) => key.ok_or_else(|| refused("its key is unknown"))?,
             Err(Unreachable) => return Err(LoginError::Unavailable(format!("the issuer {}", source.name()))),
@@ -147,13 +177,7 @@ impl Issuers {
         }
         let verified =
             DecodingKey::from_jwk(&key).and_then(|key| decode::<Map<String, Value>>(token, &key, &validation));
-        let claims = verified.map_err(|error| refused(reason(&error, audience)))?.claims;
-        let Some(issuer) = issuer else {
-            let account = claims.get("sub").and_then(Value::as_str).and_then(ServiceAccount::of_subject);
-            let name = account.ok_or_else(|| refused("it does not belong to a ServiceAccount"))?.to_string();
-            return Ok(Verified { name, groups: Vec::new() });
-        };
-        Ok(Verified { name: issuer.user(&claims).map_err(refused)?, groups: issuer.groups(&claims) })
+        Ok(verified.map_err(|error| refused(reason(&error, audience)))?.claims)
     }
 }
 
@@ -179,15 +203,24 @@ impl PublicKeys {
 
     /// The key with this id. Tokens need not name it if there is only one.
     async fn find(self: &Arc<Self>, source: &KeySource, id: Option<&str>) -> Result<Option<Jwk>, Unreachable> {
+        let pick = |Published { keys, .. }: &Published| match (id, &keys.keys[..]) {
+            (Some(id), _) => keys.find(id).cloned(),
+            (None, [only]) => Some(only.clone()),
+            (None, _) => None,
+        };
+        self.look_up(source, pick).await
+    }
+
+    /// Something that the issuer publishes. It is only waited for if this node does not have it.
+    async fn look_up<T>(
+        self: &Arc<Self>,
+        source: &KeySource,
+        pick: impl Fn(&Published) -> Option<T>,
+    ) -> Result<Option<T>, Unreachable> {
         let find = || {
             let known = self.known.lock();
-            let (keys, fetched) = known.as_ref()?;
-            let key = match (id, &keys.keys[..]) {
-                (Some(id), _) => keys.find(id),
-                (None, [only]) => Some(only),
-                (None, _) => None,
-            };
-            Some((key?.clone(), fetched.elapsed()))
+            let (published, fetched) = known.as_ref()?;
+            Some((pick(published)?, fetched.elapsed()))
         };
         let fetch = || self.runtime.spawn(self.clone().fetch(source.clone()));
         if let Some((key, age)) = find() {
@@ -213,7 +246,7 @@ impl PublicKeys {
         *tried = Some(Attempt { at: Instant::now(), is_failed: fetched.is_err() });
         match fetched {
             Ok(keys) => {
-                *self.known.lock() = Some((Arc::new(keys), Instant::now()));
+                *self.known.lock() = Some((keys, Instant::now()));
                 Ok(())
             }
             Err(error) => {
@@ -239,42 +272,17 @@ impl KeySource {
         }
     }
 
-    async fn keys(&self) -> anyhow::Result<JwkSet> {
+    async fn keys(&self) -> anyhow::Result<Published> {
         match self {
-            Self::OpenId(server) => openid_keys(server).await,
-            Self::Kubernetes(kubernetes) => Ok(serde_json::from_str(&kubernetes.token_keys().await?)?),
+            Self::OpenId(OpenIdServer { url, ca }) => {
+                let (keys, server) = discover(url, ca.as_deref()).await?;
+                Ok(Published { keys, server: Some(Arc::new(server)) })
+            }
+            Self::Kubernetes(kubernetes) => {
+                Ok(Published { keys: serde_json::from_str(&kubernetes.token_keys().await?)?, server: None })
+            }
         }
     }
-}
-
-/// The keys of an issuer (<https://openid.net/specs/openid-connect-discovery-1_0.html>).
-async fn openid_keys(OpenIdServer { url, ca }: &OpenIdServer) -> anyhow::Result<JwkSet> {
-    #[derive(Deserialize)]
-    struct Discovered {
-        issuer: String,
-        jwks_uri: String,
-    }
-    // A client for each attempt, so that new certificate authorities on this machine are trusted. Redirects could lead to
-    // an address without HTTPS.
-    let http = reqwest::Client::builder()
-        .redirect(reqwest::redirect::Policy::none())
-        .tls_certs_merge(authorities::certificates(ca.as_deref())?)
-        // Some firewalls refuse requests without one.
-        .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")));
-    // This reads the authorities of the system.
-    let http = tokio::task::spawn_blocking(|| http.build()).await??;
-    let address = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
-    let Discovered { issuer, jwks_uri } = get(&http, &address).await?;
-    ensure!(same_url(&issuer, url), "{address} belongs to the issuer {issuer}");
-    ensure!(is_safe(&jwks_uri), "its keys are at {jwks_uri}, which is not https");
-    get(&http, &jwks_uri).await
-}
-
-async fn get<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> anyhow::Result<T> {
-    let response = http.get(url).send().await?.error_for_status()?;
-    let body = Limited::new(reqwest::Body::from(response), RESPONSE_MAX).collect().await;
-    let body = body.map_err(|error| anyhow::anyhow!("{url}: {error}"))?.to_bytes();
-    serde_json::from_slice(&body).with_context(|| url.to_owned())
 }
 
 /// Verifies signatures with the library that all other cryptography here uses.

@@ -1,20 +1,27 @@
 //! Who sends a request, and what it may do.
 //!
-//! Clients log in with a password, a robot's token or the token of an issuer (Basic authentication), or with an access
-//! token ([`token`]) that they got for one of these. Accounts and access rules are documents, read from this node's own
+//! Clients log in with a password, a personal token, a robot's token or the token of an issuer (Basic authentication), or
+//! with an access token ([`token`]) that they got for one of these. Browsers have sessions ([`passes`]).
+//!
+//! Accounts and access rules are documents, read from this node's own
 //! state, so logins work without a quorum. A change applies to the next request on every node, also for access tokens in
 //! use.
 
 mod accounts;
+mod client;
+mod discovery;
 pub(crate) mod issuers;
+mod passes;
 pub(crate) mod passwords;
 mod refusals;
 mod robots;
+mod sign_on;
 pub(crate) mod token;
 mod turn;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -25,8 +32,10 @@ use flotilla_raft::{Consensus, RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
+use crate::config::{Auth, Config};
 use crate::documents::access::Permission;
 use crate::documents::in_force::InForce;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
@@ -34,9 +43,12 @@ use crate::secret::{ClusterSecret, Secret};
 use crate::timestamp::expiry;
 pub(crate) use accounts::Reason;
 use accounts::{Accounts, Identity, KINDS};
+pub(crate) use client::{Client, Login};
 use issuers::Issuers;
+pub(crate) use passes::SESSION_LIFETIME;
 use passwords::Passwords;
 use refusals::LoginRefusals;
+pub(crate) use sign_on::{Callback, SIGN_ON_LIMIT};
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
 use turn::Turn;
 
@@ -50,17 +62,43 @@ pub(crate) const OPERATOR: &str = "operator";
 const BEARERS_MAX: usize = 1000;
 const BEARER_HEADER_MAX: usize = 2048;
 
+/// Where people get a personal token.
+const NEW_TOKEN: &str = "get a new one on this registry's web page /ui/account";
+
 /// Why a client cannot log in.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoginError {
     #[error("wrong name or password")]
     WrongPassword,
+    #[error(
+        "wrong name or password: this registry has no accounts at all. Create one with `flotilla user add NAME --admin` on a \
+         node, or check its `data_dir` if there were some"
+    )]
+    NoAccounts,
     /// Whoever has the token may know this.
     #[error("this token of robot:{robot} {}; get a new one with `flotilla robot token {robot}`", expiry(*.at))]
     Expired { robot: String, at: Duration },
     /// The token of an issuer, used as a password.
     #[error("the token that you used as a password is not accepted: {0}")]
     InvalidIdToken(String),
+    #[error("this personal token is incomplete or from another registry; {NEW_TOKEN}")]
+    InvalidPersonalToken,
+    #[error("this personal token {}; {NEW_TOKEN}", expiry(*.0))]
+    PersonalTokenExpired(Duration),
+    #[error("this personal token was revoked; {NEW_TOKEN}")]
+    Revoked,
+    #[error("this personal token has ended, because its user's password or issuer has changed; {NEW_TOKEN}")]
+    Ended,
+    /// The reason is for the person who tried.
+    #[error("the login has failed: {0}")]
+    SignOn(String),
+    #[error("a token is not enough here: log in with your password or through single sign-on")]
+    NoSession,
+    #[error(
+        "personal tokens are available once the upgrade is complete: an administrator must upgrade all nodes and run \
+         `flotilla cluster upgrade`"
+    )]
+    NotUpgraded,
     #[error("the access token is invalid or has expired")]
     InvalidToken,
     #[error("the Authorization header is invalid")]
@@ -91,6 +129,10 @@ struct AccessInner {
     /// The senders of `Authorization` headers whose access tokens were verified.
     bearers: Cache<Vec<u8>, Bearer>,
     issuers: Issuers,
+    /// Taken while a code of an issuer is redeemed.
+    redemptions: Semaphore,
+    secrets_dir: PathBuf,
+    advertise_url: String,
     kubernetes: Option<Kubernetes>,
     accounts: Mutex<Arc<Accounts>>,
     /// The log index at which these accounts were last compared with the state.
@@ -108,48 +150,6 @@ struct Bearer {
     secret: Arc<Secret>,
 }
 
-/// How a client logged in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Login {
-    /// It did not.
-    None,
-    Password,
-    RobotToken,
-    /// The token of an issuer or a ServiceAccount.
-    IdToken,
-    AccessToken,
-    /// It has the cluster secret.
-    Secret,
-}
-
-impl Login {
-    /// The name in the audit log.
-    pub(crate) fn name(self) -> Option<&'static str> {
-        Some(match self {
-            Self::None => return None,
-            Self::Password => "password",
-            Self::RobotToken => "robot token",
-            Self::IdToken => "id token",
-            Self::AccessToken => "access token",
-            Self::Secret => "cluster secret",
-        })
-    }
-}
-
-/// The sender of a request.
-pub(crate) struct Client {
-    pub(crate) identity: Arc<Identity>,
-    pub(crate) login: Login,
-    /// `None` if everyone may do everything.
-    accounts: Option<Arc<Accounts>>,
-    /// What its access token is limited to.
-    scopes: Option<Arc<Scopes>>,
-    /// When its token expires, in milliseconds since the Unix epoch.
-    expires_ms: Option<u64>,
-    /// What it logged in with, as [`Accounts::credentials`] lists it.
-    credential: Option<Vec<u8>>,
-}
-
 /// The answer of [`Access::explain`].
 pub(crate) struct Explained {
     /// `None` if it may not.
@@ -157,6 +157,8 @@ pub(crate) struct Explained {
     pub(crate) exists: bool,
     /// What the access rule says that allows it.
     pub(crate) rule: Option<String>,
+    /// As [`Client::near_miss`].
+    pub(crate) near_miss: String,
 }
 
 impl Access {
@@ -164,18 +166,21 @@ impl Access {
         consensus: Consensus,
         documents: InForce,
         secret: ClusterSecret,
-        is_required: bool,
+        config: &Config,
         kubernetes: Option<Kubernetes>,
     ) -> Self {
         Self(Arc::new(AccessInner {
             consensus,
             documents,
             secret,
-            is_required,
+            is_required: config.auth != Auth::Off,
             passwords: Passwords::new(),
             refusals: LoginRefusals::default(),
             bearers: Cache::new(BEARERS_MAX),
             issuers: Issuers::new(kubernetes.clone()),
+            redemptions: Semaphore::new(sign_on::REDEMPTIONS_MAX),
+            secrets_dir: config.secrets_dir.clone(),
+            advertise_url: config.advertise_url.clone(),
             kubernetes,
             accounts: Mutex::default(),
             compared: AtomicU64::new(0),
@@ -268,9 +273,7 @@ impl Access {
         address: IpAddr,
     ) -> Result<Arc<Client>, LoginError> {
         if !self.0.is_required {
-            let (identity, login) = (Arc::default(), Login::None);
-            let client = Client { identity, login, accounts: None, scopes: None, expires_ms: None, credential: None };
-            return Ok(Arc::new(client));
+            return Ok(Arc::new(Client::unrestricted()));
         }
         let accounts = self.accounts().await?;
         let Some(authorization) = authorization else { return Ok(Client::named("", Login::None, accounts).into()) };
@@ -298,7 +301,7 @@ impl Access {
         Box::pin(self.log_in(&name, &password, address)).await
     }
 
-    /// Checks a password, a robot's token or the token of an issuer. The name only matters with a password.
+    /// Checks a password, or the token of a person, a robot or an issuer. The name only matters with a password.
     ///
     /// # Errors
     /// It is wrong, or there were too many failures before.
@@ -308,6 +311,10 @@ impl Access {
         let failed = |error| Err(passwords.refuse_token(address, name, password, error));
         if token::is_robot_token(password) {
             return self.log_in_robot(password, &accounts).or_else(failed);
+        }
+        if passes::is_personal_token(password) {
+            // No signature can be guessed, so failures do not count. They would hide the reason from a whole office.
+            return self.log_in_person(password, accounts);
         }
         if let Some(url) = issuers::named_issuer(password) {
             let subject = if accounts.issuers(&url).next().is_some() { &url } else { "kubernetes" };
@@ -325,8 +332,7 @@ impl Access {
             let verified = match verified {
                 Ok(verified) => verified,
                 Err(LoginError::Unavailable(what)) => {
-                    let remedy = "Check that this node can reach it, and `url` and `ca` in `flotilla get issuer`";
-                    self.0.refusals.note(subject, format!("{what} does not answer"), remedy.to_owned());
+                    self.0.refusals.note_silent_issuer(subject, &what);
                     return Err(LoginError::Unavailable(what));
                 }
                 Err(error) => return failed(error),
@@ -337,6 +343,9 @@ impl Access {
             let identity = Arc::new(Identity::new(&verified.name, verified.groups));
             let client = Client::new(identity, Login::IdToken, accounts.clone());
             return Ok(Arc::new(Client { credential, ..client }));
+        }
+        if accounts.is_empty() {
+            return Err(LoginError::NoAccounts);
         }
         // Phones begin a name with a capital, and no account has one.
         let name = &name.trim().to_ascii_lowercase();
@@ -376,7 +385,7 @@ impl Access {
         }
         let Identity { name, groups, .. } = &*client.identity;
         let (credential, groups) = match client.accounts.as_ref() {
-            Some(accounts) if client.login == Login::IdToken => {
+            Some(accounts) if accounts.account(name).is_none() => {
                 (accounts.issuer_revision(name).unwrap_or_default(), groups.clone())
             }
             // The groups of an account can change.
@@ -384,13 +393,14 @@ impl Access {
             None => (0, Vec::new()),
         };
         let now_ms = self.0.consensus.now_ms();
-        // It does not outlive the robot's token that it was issued for, apart from the difference that clocks may have.
+        // It does not outlive the token of a robot or person that it was issued for, apart from the difference that clocks may have.
         // The tokens of issuers often only live for minutes, which is too short for a large push.
         let issued_ms =
             client.expires_ms.map_or(now_ms, |expires_ms| now_ms.min(expires_ms.saturating_sub(LIFETIME_MS)));
         let (cluster, who, secret) = (self.cluster()?, name.to_string(), self.0.secret.get());
         let source = client.credential.as_ref().map(|credential| token::source(credential, &secret));
-        let claims = Claims { cluster, who, groups, credential, source, issued_ms, scopes };
+        let revoked_ms = client.accounts.as_ref().and_then(|accounts| accounts.revoked_ms(name)).filter(|ms| *ms > 0);
+        let claims = Claims { cluster, who, groups, credential, source, revoked_ms, issued_ms, scopes };
         Ok((claims.sign(&secret), issued_ms))
     }
 
@@ -414,24 +424,26 @@ impl Access {
         Ok(allowed.then_some(Reason::Kubernetes))
     }
 
-    /// Why an account or the members of a group may do something.
+    /// Why an account or the members of a group may do something. Only `asking` has the groups of its issuer.
     ///
     /// # Errors
     /// Damaged data, or Kubernetes does not answer.
     pub(crate) async fn explain(
         &self,
+        asking: &Client,
         name: &str,
         needed: Permission,
         repository: Option<&RepositoryName>,
     ) -> Result<Explained, LoginError> {
         if !self.0.is_required {
-            return Ok(Explained { reason: Some(Reason::Open), exists: true, rule: None });
+            return Ok(Explained { reason: Some(Reason::Open), exists: true, rule: None, near_miss: String::new() });
         }
         let accounts = self.accounts().await?;
         let client = match name.strip_prefix("group:") {
             Some(group) => {
                 Client::new(Arc::new(Identity::new("", vec![group.to_owned()])), Login::None, accounts.clone())
             }
+            None if name == &**asking.name() => Client::new(asking.identity.clone(), Login::None, accounts.clone()),
             None => Client::named(name, Login::None, accounts.clone()),
         };
         let exists = client.name().is_empty()
@@ -446,78 +458,7 @@ impl Access {
             Some(Reason::Rule(number)) => accounts.sentence(number),
             _ => None,
         };
-        Ok(Explained { reason, exists, rule })
-    }
-}
-
-impl Client {
-    fn new(identity: Arc<Identity>, login: Login, accounts: Arc<Accounts>) -> Self {
-        Self { identity, login, accounts: Some(accounts), scopes: None, expires_ms: None, credential: None }
-    }
-
-    /// The client with this name, with the groups of its account if it has one.
-    fn named(name: &str, login: Login, accounts: Arc<Accounts>) -> Self {
-        let identity = accounts.account(name).map(|account| account.identity.clone());
-        Self::new(identity.unwrap_or_else(|| Arc::new(Identity::new(name, Vec::new()))), login, accounts)
-    }
-
-    /// Its full name, such as `user:alice`; empty if it did not log in.
-    pub(crate) fn name(&self) -> &Arc<str> {
-        &self.identity.name
-    }
-
-    /// Why it may do this now; `None` if it may not. Without a repository, why it may do it in any. A client with an
-    /// access token needs both the permission and the scope.
-    pub(crate) fn reason(&self, needed: Permission, repository: Option<&RepositoryName>) -> Option<Reason> {
-        let Some(accounts) = self.accounts.as_ref() else { return Some(Reason::Open) };
-        if !self.has_scope(needed, repository) {
-            return None;
-        }
-        accounts.reason(&self.identity, needed, repository)
-    }
-
-    /// Whether it may do this now, by the access rules.
-    pub(crate) fn may(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
-        self.reason(needed, repository).is_some()
-    }
-
-    /// Whether its access token, if it uses one, is for this.
-    pub(crate) fn has_scope(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
-        self.scopes.as_ref().is_none_or(|scopes| scopes.include(needed, repository))
-    }
-
-    /// Whether the access rules allow this, whatever its access token is for.
-    pub(crate) fn is_permitted(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
-        self.accounts.as_ref().is_none_or(|accounts| accounts.reason(&self.identity, needed, repository).is_some())
-    }
-
-    /// Whether it uses an access token.
-    pub(crate) fn has_token(&self) -> bool {
-        self.scopes.is_some()
-    }
-
-    /// Whether its token is still valid.
-    fn is_valid(&self, access: &Access) -> bool {
-        self.expires_ms.is_none_or(|expires_ms| access.0.consensus.now_ms() < expires_ms)
-    }
-
-    /// Whether its token is still valid, and the accounts and access rules are still those of its request.
-    pub(crate) fn is_current(&self, access: &Access) -> bool {
-        self.is_valid(access)
-            && self
-                .accounts
-                .as_ref()
-                .is_none_or(|accounts| access.changed().is_ok_and(|changed| changed == accounts.changed))
-    }
-
-    /// Whether it did not log in, although clients must.
-    pub(crate) fn is_anonymous(&self) -> bool {
-        self.accounts.is_some() && self.name().is_empty()
-    }
-
-    /// Whether everyone may do everything.
-    pub(crate) fn is_unrestricted(&self) -> bool {
-        self.accounts.is_none()
+        Ok(Explained { reason, exists, rule, near_miss: client.near_miss(needed, repository) })
     }
 }
 
@@ -533,21 +474,4 @@ pub(crate) fn decode_basic(authorization: &[u8]) -> Option<(String, String)> {
     let decoded = String::from_utf8(STANDARD.decode(credentials(authorization, "basic")?).ok()?).ok()?;
     let (name, password) = decoded.split_once(':')?;
     Some((name.to_owned(), password.to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::accounts::tests::accounts;
-    use super::*;
-
-    #[test]
-    fn a_client_with_an_access_token_needs_the_scope_too() {
-        let client = Client {
-            scopes: Some(Arc::new(Scopes::parse(["repository:payments/a:pull"].into_iter()))),
-            ..Client::named("user:bob", Login::AccessToken, Arc::new(accounts()))
-        };
-        let may = |needed, repository: &str| client.may(needed, Some(&repository.parse().expect("a name")));
-        assert!(may(Permission::Pull, "payments/a"));
-        assert!(!may(Permission::Push, "payments/a") && !may(Permission::Pull, "payments/b"));
-    }
 }

@@ -20,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::LoginError;
+use crate::documents::account::is_bcrypt;
 use crate::values::password::normalized;
 
 /// How long a verified password is remembered.
@@ -163,6 +164,9 @@ impl Guess {
         let parsed = PasswordHash::new(hash.as_deref().unwrap_or(NOBODY));
         // As it was sent first: releases up to 0.12 hashed it that way.
         let forms = [Some(password.clone()), Some(normalized(password)).filter(|other| other != password)];
+        if let Some(imported) = hash.as_deref().filter(|hash| is_bcrypt(hash)) {
+            return forms.iter().flatten().any(|form| bcrypt::verify(form, imported).unwrap_or_default());
+        }
         let fits =
             |hash| forms.iter().flatten().any(|form| Argon2::default().verify_password(form.as_bytes(), &hash).is_ok());
         parsed.is_ok_and(fits) && hash.is_some()

@@ -40,6 +40,12 @@ impl LoginRefusals {
         }
     }
 
+    /// Counts a login that was refused because this node cannot reach an issuer.
+    pub(super) fn note_silent_issuer(&self, subject: &str, issuer: &str) {
+        let remedy = "Check that this node can reach it, and `url` and `ca` in `flotilla get issuer`";
+        self.note(subject, format!("{issuer} does not answer"), remedy.to_owned());
+    }
+
     /// Forgets the refusals of the subjects that were fixed.
     pub(super) fn forget(&self, is_fixed: impl Fn(&str) -> bool) {
         self.recent.lock().retain(|subject, _| !is_fixed(subject));

@@ -34,13 +34,14 @@ impl Access {
         Ok(Arc::new(Client { expires_ms, credential: Some(hash.to_vec()), ..client }))
     }
 
-    /// The account that a login is for, if there is one: the user with this name, or the robot with this token, even an
+    /// The account that a login is for, if there is one: the user with this name, or the owner of this token, even an
     /// expired one. Other names may be mistyped passwords. Uses the accounts of the last request.
     pub(crate) fn claimed_account(&self, name: &str, password: &str) -> Option<String> {
         let accounts = self.0.accounts.lock().clone();
         let robot = token::is_robot_token(password).then(|| accounts.tokens.get(&hash(password))).flatten();
         robot
             .map(|(robot, _)| robot.name.to_string())
+            .or_else(|| self.personal_token_user(password, &accounts))
             .or_else(|| accounts.passwords.contains_key(name).then(|| name.to_owned()))
     }
 

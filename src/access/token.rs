@@ -124,6 +124,9 @@ pub(super) struct Claims {
     /// clients and ServiceAccounts, which have no document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) source: Option<String>,
+    /// When the user was last revoked before this, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) revoked_ms: Option<u64>,
     /// When it was issued, in milliseconds since the Unix epoch.
     pub(super) issued_ms: u64,
     pub(super) scopes: Scopes,
@@ -163,14 +166,24 @@ impl Claims {
     /// Whether this is what the client had logged in with.
     pub(super) fn is_from(&self, credential: &[u8], secret: &Secret) -> bool {
         let tag = self.source.as_ref().and_then(|source| URL_SAFE_NO_PAD.decode(source).ok());
-        tag.is_some_and(|tag| secret.verify(Purpose::Tokens, &source_message(credential), &tag))
+        tag.is_some_and(|tag| is_source(&tag, credential, secret))
     }
 }
 
 /// Names a credential in an access token. A signature and not a hash, because clients can read it: with the hash of a
 /// password hash, they could try passwords offline.
 pub(super) fn source(credential: &[u8], secret: &Secret) -> String {
-    URL_SAFE_NO_PAD.encode(secret.sign(Purpose::Tokens, &source_message(credential)))
+    URL_SAFE_NO_PAD.encode(source_tag(credential, secret))
+}
+
+/// The same as bytes.
+pub(super) fn source_tag(credential: &[u8], secret: &Secret) -> Vec<u8> {
+    secret.sign(Purpose::Tokens, &source_message(credential))
+}
+
+/// Whether a [`source_tag`] is that of this credential.
+pub(super) fn is_source(tag: &[u8], credential: &[u8], secret: &Secret) -> bool {
+    secret.verify(Purpose::Tokens, &source_message(credential), tag)
 }
 
 /// This is no JSON, so its signature never makes an access token.
@@ -182,7 +195,8 @@ fn source_message(credential: &[u8]) -> Vec<u8> {
 pub(crate) fn operator_proof(secret: &Secret, cluster: Uuid, now_ms: u64) -> String {
     let who = OPERATOR.to_owned();
     let (groups, scopes) = (Vec::new(), Scopes::default());
-    Claims { cluster, who, groups, credential: 0, source: None, issued_ms: now_ms, scopes }.sign(secret)
+    Claims { cluster, who, groups, credential: 0, source: None, revoked_ms: None, issued_ms: now_ms, scopes }
+        .sign(secret)
 }
 
 /// A new token for a robot, and its hash in hexadecimal.
@@ -210,7 +224,7 @@ mod tests {
         let scopes = Scopes::parse(["repository:a:pull"].into_iter());
         let cluster = Uuid::from_u128(1);
         let (groups, issued_ms) = (Vec::new(), 10_000_000);
-        Claims { cluster, who: who.into(), groups, credential: 7, source: None, issued_ms, scopes }
+        Claims { cluster, who: who.into(), groups, credential: 7, source: None, revoked_ms: None, issued_ms, scopes }
     }
 
     #[test]

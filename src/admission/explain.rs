@@ -15,6 +15,7 @@ use super::hooks::Grounds;
 use super::lookups::Lookups;
 use super::state::AsOf;
 use crate::documents::demand::{APPROVAL, Demand};
+use crate::documents::image_reference::without_scheme;
 use crate::documents::policy::{CompiledVerb, Mode, Policy};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::signatures::search::{Attached, Unusable};
@@ -115,6 +116,7 @@ pub(crate) async fn explained(
     image: String,
 ) -> Result<Explanation, HttpError> {
     name::check_namespace(&namespace).map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
+    let image = without_scheme(&image).to_owned();
     let asked = image.clone();
     let (lookups, is_stale) = Lookups::for_images(admission, |_| vec![asked], PATIENCE).await;
     let admission = admission.clone();

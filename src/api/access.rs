@@ -1,5 +1,6 @@
 //! Explains the access rules.
 
+use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use flotilla_raft::RepositoryName;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use crate::access::{ADMINS, Explained, OPERATOR, Reason};
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
-use crate::http::request::query;
+use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::timestamp::{expiry, now};
@@ -21,10 +22,11 @@ pub(crate) struct ExplainedAccess {
     pub(crate) reason: String,
 }
 
-/// Explains whether an account may do something.
+/// Explains whether an account may do something. Without the permission `audit`, a client can only ask about itself.
 #[utoipa::path(
     params(
-        ("who" = String, Query, description = "`user:NAME`, `robot:NAME`, `group:NAME`, `serviceaccount:NAMESPACE/NAME` or `anonymous`"),
+        ("who" = Option<String>, Query,
+            description = "`user:NAME`, `robot:NAME`, `group:NAME`, `serviceaccount:NAMESPACE/NAME` or `anonymous`; default: the client"),
         ("may" = String, Query, description = "`pull`, `push`, `manage`, `audit` or `admin`"),
         ("repository" = Option<String>, Query),
     ),
@@ -43,20 +45,19 @@ pub(super) async fn explain_access(node: web::Data<Node>, request: HttpRequest) 
 /// A parameter is missing or invalid, or Kubernetes does not answer.
 pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<ExplainedAccess, HttpError> {
     let refused = |message: &str| HttpError::bad_request(Code::Unsupported, message);
-    let who = query(request, "who").ok_or_else(|| refused("the query parameter `who` is required"))?;
+    let asking = client(request)?;
+    let who = query(request, "who").map_or_else(|| asking.name().to_string(), |who| full_name(&who));
+    let (is_self, may_audit) = (*who == **asking.name(), asking.may(Permission::Audit, None));
+    if !is_self && !may_audit {
+        let message = format!("{} may only ask about itself: others need the permission audit", asking.name());
+        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+    }
     let needed = query(request, "may").and_then(|name| clap::ValueEnum::from_str(&name, false).ok());
     let needed: Permission = needed.ok_or_else(|| refused("may must be pull, push, manage, audit or admin"))?;
     let repository = query(request, "repository").filter(|name| !name.is_empty());
     let repository = repository.map(|name| name.parse::<RepositoryName>()).transpose()?;
-    let who = match &*who {
-        "anonymous" => String::new(),
-        OPERATOR => OPERATOR.to_owned(),
-        name if name.contains(':') => name.to_owned(),
-        // The form of documents, as in `flotilla get user/alice`.
-        name if name.contains('/') => name.replacen('/', ":", 1),
-        name => format!("user:{name}"),
-    };
-    let Explained { reason, exists, rule } = guard.access().explain(&who, needed, repository.as_ref()).await?;
+    let Explained { reason, exists, rule, near_miss } =
+        guard.access().explain(&asking, &who, needed, repository.as_ref()).await?;
     if let Some(ended) = guard.access().robot_expiries().get(&*who).filter(|ends| **ends <= now()) {
         return Ok(ExplainedAccess { allowed: false, reason: format!("its last token {}", expiry(*ended)) });
     }
@@ -66,15 +67,29 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
             Some(Reason::Open) => "clients of this cluster need not log in (auth = off)".to_owned(),
             Some(Reason::Operator) => "clients with the cluster secret may do everything".to_owned(),
             Some(Reason::Admins) => format!("members of the group {ADMINS} may do everything"),
+            // It may name other accounts.
+            Some(Reason::Rule(_)) if !may_audit => "an access rule allows it".to_owned(),
             Some(Reason::Rule(number)) => {
                 format!("rules[{number}] of the document access says “{}”", rule.unwrap_or_default())
             }
             Some(Reason::Kubernetes) => "a role in Kubernetes allows it".to_owned(),
             None if !exists => "there is no such account".to_owned(),
-            None if who.contains('/') && who.starts_with("user:") => {
+            None if !is_self && who.contains('/') && who.starts_with("user:") => {
                 "no access rule names it. It may still have permissions from the groups in its token".to_owned()
             }
-            None => "no rule of the document access allows it".to_owned(),
+            None => format!("no rule of the document access allows it{near_miss}"),
         },
     })
+}
+
+/// The name of a client as access rules write it; empty for an anonymous one.
+fn full_name(who: &str) -> String {
+    match who {
+        "anonymous" => String::new(),
+        OPERATOR => OPERATOR.to_owned(),
+        name if name.contains(':') => name.to_owned(),
+        // The form of documents, as in `flotilla get user/alice`.
+        name if name.contains('/') => name.replacen('/', ":", 1),
+        name => format!("user:{name}"),
+    }
 }

@@ -106,7 +106,7 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
     status.level = consensus.level();
     (status.log_term, status.log_index) = consensus.status().log_end;
     let consensus = consensus.clone();
-    (status.last_change, status.growing) = blocking_http(move || {
+    (status.last_change, status.growing, status.is_empty) = blocking_http(move || {
         let registry = consensus.registry();
         let enough = GROWTH_MIN.max(registry.total_size()?.bytes / GROWTH_PART);
         let (mut most, _) = first_by(
@@ -118,7 +118,9 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
             Sort::Growth,
         )?;
         most.retain(|one| u64::try_from(one.growth_bytes).is_ok_and(|growth| growth >= enough));
-        Ok::<_, StorageError>((rfc3339(registry.last_change_ms()?), most))
+        let had_accounts = registry.kind_revision("user")?.max(registry.kind_revision("robot")?) > 0;
+        let is_empty = !had_accounts && registry.repositories(None, 1)?.is_empty();
+        Ok::<_, StorageError>((rfc3339(registry.last_change_ms()?), most, is_empty))
     })
     .await?;
     Ok(status)

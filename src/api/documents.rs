@@ -164,7 +164,9 @@ pub(super) async fn documents_in(
     payload: web::Payload,
 ) -> Result<Vec<Document>, HttpError> {
     let mut memory = node.oci.bodies.share();
-    let body = read_body(request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await?;
+    let body = read_body(request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await;
+    let too_large = || format!("the documents have more than {CHANGE_MAX} bytes: apply them in several parts");
+    let body = body.map_err(|error| error.if_too_large(too_large))?;
     let memory = node.oci.memory_to_read(body.len()).await?;
     let is_form = request.content_type() == "application/x-www-form-urlencoded";
     blocking_http(move || {

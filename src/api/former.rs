@@ -227,7 +227,7 @@ fn former_settings(text: &str) -> Result<Map<String, Value>, HttpError> {
     if text.is_empty() {
         return Ok(Map::new());
     }
-    let mut settings: Map<String, Value> = yaml(text).map_err(refused)?;
+    let mut settings = crate::values::tree::fields(text).map_err(refused)?;
     settings.remove("kind");
     translate(&mut settings, |object, seconds, current| {
         let Some(time) = object.get(current).and_then(|time| crate::values::duration::parse(time.as_str()?).ok())

@@ -2,6 +2,7 @@
 //! changes, documents, access, garbage collection, scrubs and the cluster. Also the probes and metrics.
 
 pub(crate) mod access;
+pub(crate) mod account;
 mod admission;
 pub(crate) mod audit;
 pub(crate) mod blocks;
@@ -39,6 +40,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes.service(metrics::metrics_page);
     token::configure(routes);
     routes.service(access::explain_access);
+    account::configure(routes);
     nodes::configure(routes);
     gc::configure(routes);
     scrub::configure(routes);

@@ -1,5 +1,6 @@
 //! The HTTP API for repositories: their sizes, and their deletion.
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fmt;
@@ -178,6 +179,8 @@ pub(crate) fn first_by(
 }
 
 /// Lists repositories with their sizes.
+///
+/// Without the permission `audit`, it has only those that the client may pull, and neither shared sizes nor quotas.
 #[utoipa::path(
     params(
         ("sort" = Option<String>, Query, description = "`name` (the default), `size`, `growth` or `pushed`; largest or newest first"),
@@ -191,8 +194,9 @@ async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Resul
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
     let freshness = node.catch_up().await?;
     let (consensus, revision) = (node.consensus.clone(), node.consensus.applied_index());
-    let registry = View::of(&request)?.everything()?;
+    let view = View::of(&request)?;
     let list = blocking_http(move || {
+        let Ok(registry) = view.everything() else { return pullable(&view, consensus.now_ms(), after, sort) };
         let sizes = |after: Option<&RepositoryName>, count| registry.repository_sizes(after, count);
         let (repositories, total) = first_by(sizes, consensus.now_ms(), after, LIST_MAX, |_| true, sort)?;
         let TotalSize { bytes, shared_bytes } = registry.total_size()?;
@@ -201,6 +205,21 @@ async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Resul
         Ok::<_, StorageError>(Repositories { repositories, total, bytes, shared_bytes, is_complete, quotas })
     });
     Ok(at_revision(revision, freshness, &list.await?))
+}
+
+/// The list for a client that may not audit. What is shared would tell it about other repositories.
+fn pullable(view: &View, now_ms: u64, after: Option<RepositoryName>, sort: Sort) -> Result<Repositories, StorageError> {
+    let bytes = Cell::new(0);
+    let sizes = |after: Option<&RepositoryName>, count| {
+        let mut page = view.repository_sizes(after, count)?;
+        for (_, size) in &mut page {
+            size.shared_bytes = 0;
+            bytes.set(bytes.get() + size.bytes);
+        }
+        Ok(page)
+    };
+    let (repositories, total) = first_by(sizes, now_ms, after, LIST_MAX, |_| true, sort)?;
+    Ok(Repositories { repositories, total, bytes: bytes.get(), shared_bytes: 0, is_complete: true, quotas: Vec::new() })
 }
 
 /// The result of deleting a repository.

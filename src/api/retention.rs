@@ -1,16 +1,19 @@
 //! The HTTP API for retention: which tags the rules delete.
 
-use actix_web::{HttpResponse, get, post, web};
+use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use crate::http::error::HttpError;
+use super::documents::{documents_in, refused};
+use crate::documents::retention::RetentionRules;
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::shares;
 use crate::timestamp::rfc3339;
+use crate::upkeep::Expired;
 
 /// The maximum number of tags in a plan.
 const PLAN_MAX: usize = 1000;
@@ -27,6 +30,9 @@ pub(crate) struct RetentionPlan {
     /// Images that have no tag now, and are deleted by garbage collection. Up to 1,000 of them.
     pub(crate) untagged: Vec<RetentionImage>,
     pub(crate) untagged_total: u64,
+    /// The time before which no tag is deleted because the rules are new, in RFC 3339 format. Null once it has passed, and
+    /// in a preview.
+    pub(crate) deletes_from: Option<String>,
 }
 
 /// A tag that no retention rule keeps.
@@ -61,7 +67,7 @@ pub(crate) struct RetentionReport {
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
-    routes.service(retention_plan).service(run_retention);
+    routes.service(retention_plan).service(preview_retention).service(run_retention);
 }
 
 /// Lists the tags that no retention rule keeps.
@@ -72,6 +78,33 @@ async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError
     let revision = node.consensus.applied_index();
     let _turn = shares::turn().await?;
     let expired = node.upkeep.expired_tags(PLAN_MAX).await?;
+    Ok(at_revision(revision, freshness, &plan_of(expired)))
+}
+
+/// Lists the tags that these retention rules would delete. Applies nothing, and lists no images without a tag.
+#[utoipa::path(
+    request_body(content = String, content_type = "application/yaml", description = "A document of the kind `retention`"),
+    responses((status = 200, body = RetentionPlan), (status = 400, description = "The document is invalid")),
+)]
+#[post("/api/v1/retention/preview")]
+async fn preview_retention(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let documents = documents_in(&node, &request, payload).await?;
+    let document = documents.into_iter().find(|document| document.name.kind() == "retention");
+    let document = document.ok_or_else(|| refused("the body has no document with `kind: retention`"))?;
+    let rules = blocking_http(move || RetentionRules::parse(&document.text).map_err(refused)).await?;
+    let freshness = node.catch_up().await?;
+    let revision = node.consensus.applied_index();
+    let _turn = shares::turn().await?;
+    // When images without a tag are due follows from the rules in force, so that would mislead.
+    let expired = node.upkeep.expired_if(rules.into(), PLAN_MAX).await?;
+    Ok(at_revision(revision, freshness, &plan_of(Expired { untagged: Vec::new(), untagged_total: 0, ..expired })))
+}
+
+fn plan_of(expired: Expired) -> RetentionPlan {
     let tags = expired.tags.into_iter().map(|one| RetentionTag {
         repository: one.repository.into(),
         tag: one.tag.to_string(),
@@ -85,14 +118,14 @@ async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError
         untagged_since: rfc3339(one.since_ms),
         due_at: rfc3339(one.due_ms),
     });
-    let plan = RetentionPlan {
+    RetentionPlan {
         tags: tags.collect(),
         total: expired.total,
         frees_bytes: expired.bytes,
         untagged: untagged.collect(),
         untagged_total: expired.untagged_total,
-    };
-    Ok(at_revision(revision, freshness, &plan))
+        deletes_from: expired.notice_ends_ms.map(rfc3339),
+    }
 }
 
 /// Deletes the tags that no retention rule keeps, without waiting for the leader to do it.

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::{documents_in, refused};
-use crate::documents::image_reference::ImageReference;
+use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::http::request::query_all;
@@ -77,7 +77,8 @@ async fn fetch_running(
     let body = read_body(&request, payload, FETCH_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(WantedImage { image, digests }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"image\": NAME}}: {error}")))?;
-    let image = ImageReference::parse(&image).map_err(|invalid| refused(format_args!("image: {invalid}")))?;
+    let image =
+        ImageReference::parse(without_scheme(&image)).map_err(|invalid| refused(format_args!("image: {invalid}")))?;
     node.consensus.read_barrier().await?;
     node.running.store(&image, &digests).await?;
     Ok(HttpResponse::NoContent().finish())

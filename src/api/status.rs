@@ -69,6 +69,9 @@ pub(crate) struct ClusterStatus {
     /// yesterday (UTC); missing if none did.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) growing: Vec<SizedRepository>,
+    /// Whether the registry has no repositories and has never had an account; missing otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_empty: bool,
 }
 
 /// Blobs that are being copied between nodes.
@@ -142,6 +145,7 @@ impl ClusterStatus {
             leader,
             nodes,
             growing: Vec::new(),
+            is_empty: false,
         }
     }
 

@@ -11,11 +11,10 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use crate::access::token::Scopes;
 use crate::access::{Client, Login, LoginError};
 use crate::http::body::read_body;
-use crate::http::connection::Connection;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
 use crate::http::record::HandlerNotes;
-use crate::http::request::query_all;
+use crate::http::request::{connection, query_all};
 use crate::node::Node;
 use crate::timestamp::rfc3339;
 
@@ -113,10 +112,6 @@ async fn post_token(
     let client = node.guard.access().log_in(&name, &password, connection.address).await.map_err(refused)?;
     request.extensions_mut().insert(HandlerNotes { client: Some(client.clone()), ..HandlerNotes::default() });
     issue(&node.guard, &client, form.scopes.iter().map(String::as_str))
-}
-
-fn connection(request: &HttpRequest) -> Result<Connection, HttpError> {
-    request.extensions().get::<Connection>().cloned().ok_or_else(HttpError::internal)
 }
 
 fn issue<'a>(guard: &Guard, client: &Client, scopes: impl Iterator<Item = &'a str>) -> Result<HttpResponse, HttpError> {

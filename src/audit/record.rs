@@ -142,7 +142,8 @@ impl Lines {
         }
         if needs_escapes(&self.text[start..], quotes) {
             self.text.truncate(start);
-            serde_json::to_writer(&mut self.text, record).expect("a record is always JSON");
+            let json = serde_json::to_string(record).expect("a record is always JSON");
+            self.text.extend_from_slice(crate::escape::line(&json).as_bytes());
         } else {
             for (name, number) in [
                 (",\"status\":", Some(u64::from(*status))),
@@ -165,7 +166,7 @@ impl Lines {
     }
 }
 
-/// Whether texts that were added between `quotes` quotes contain characters that JSON must escape. Looks at every byte, in
+/// Whether texts that were added between `quotes` quotes may contain characters to escape. Looks at every byte, in
 /// pieces whose quotes a `u8` can count, because the compiler vectorizes that.
 fn needs_escapes(added: &[u8], quotes: usize) -> bool {
     let (mut found, mut is_odd) = (0, false);
@@ -173,7 +174,7 @@ fn needs_escapes(added: &[u8], quotes: usize) -> bool {
         let mut in_piece = 0u8;
         for byte in piece {
             in_piece += u8::from(*byte == b'"');
-            is_odd |= (*byte < b' ') | (*byte == b'\\');
+            is_odd |= (*byte < b' ') | (*byte > b'~') | (*byte == b'\\');
         }
         found += usize::from(in_piece);
     }
@@ -183,6 +184,13 @@ fn needs_escapes(added: &[u8], quotes: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_has_nothing_that_a_terminal_would_obey() {
+        let mut lines = Lines::default();
+        lines.push(&AuditRecord { user_agent: Some("a\u{202e}\u{9b}ü".into()), ..AuditRecord::default() });
+        assert!(String::from_utf8_lossy(&lines.text).contains(r"a\u202e\u009bü"));
+    }
 
     #[test]
     fn a_line_has_everything_that_the_record_has() {

@@ -17,12 +17,14 @@ pub(super) enum AccessCommand {
 
 /// Print whether somebody may do something, and which rule allows it.
 ///
-/// Example: `flotilla access can alice push payments/app`. Exit status: 0 if it is allowed, 1 if not.
+/// Example: `flotilla access can alice push payments/app`. Everyone may ask about themselves, also as `me`. Exit
+/// status: 0 if it is allowed, 1 if not, 4 if there is no answer.
 #[derive(Debug, clap::Args)]
 pub(super) struct Can {
-    /// A user, robot:NAME, group:NAME, serviceaccount:NAMESPACE/NAME or anonymous
+    /// A user, `me`, robot:NAME, group:NAME, serviceaccount:NAMESPACE/NAME or anonymous
     who: String,
 
+    /// What they want to do
     permission: Permission,
 
     /// The repository; default: any
@@ -41,9 +43,10 @@ pub(super) fn full_name(who: &str) -> String {
 impl AccessCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let Self::Can(Can { who, permission, repository, query }) = self;
-        let who = full_name(&who);
         let mut parameters = form_urlencoded::Serializer::new(String::new());
-        parameters.append_pair("who", &who).append_pair("may", &permission.to_string());
+        let who = Some(who).filter(|who| who != "me").map(|who| full_name(&who));
+        parameters.extend_pairs(who.iter().map(|who| ("who", who))).append_pair("may", &permission.to_string());
+        let who = who.as_deref().unwrap_or("You");
         parameters.extend_pairs(repository.iter().map(|repository| ("repository", repository)));
         let path = format!("/api/v1/access/explain?{}", parameters.finish());
         let text = |ExplainedAccess { allowed, reason }: &ExplainedAccess| {

@@ -1,11 +1,13 @@
 //! `flotilla user` and `flotilla robot`: accounts. They are documents, so `flotilla get`, `history`, `rollback` and
 //! `delete` work for them, too.
 
+mod htpasswd;
+
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reqwest::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
@@ -15,19 +17,17 @@ use serde_json::json;
 
 use super::api::{self, Node, Query};
 use super::documents::texts;
-use super::output::{Table, complain, say, table};
+use super::output::{Table, complain, table};
 use super::password::ask;
-use crate::access::ADMINS;
 use crate::access::passwords::hashed;
 use crate::access::token::new_robot_token;
+use crate::access::{ADMINS, Login};
+use crate::api::account::{AccountChanged, PasswordChange, Profile, Revocation};
 use crate::documents::account::{Robot, RobotToken, TOKENS_MAX, User, is_name};
 use crate::timestamp::{now, rfc3339};
 use crate::values::{password, text};
 
-/// The shortest password that can be set, in bytes (NIST SP 800-63B).
-const PASSWORD_MIN: usize = 8;
-
-/// Create and list users, and change their passwords
+/// Manage users, their passwords, groups and tokens
 ///
 /// `flotilla delete user/NAME` deletes a user.
 #[derive(Debug, clap::Subcommand)]
@@ -36,6 +36,9 @@ pub(super) enum UserCommand {
     /// Print the users and their groups
     List(Query),
     Password(Password),
+    Groups(Groups),
+    Revoke(Revoke),
+    Import(htpasswd::Import),
 }
 
 /// Create a user.
@@ -59,21 +62,56 @@ pub(super) struct AddUser {
     new: NewPassword,
 
     #[command(flatten)]
-    node: Node,
+    query: Query,
 }
 
-/// Change the password of a user.
+/// Change a password. This ends the user's personal tokens and sessions.
+///
+/// Users can change their own password, and administrators that of everyone.
 #[derive(Debug, clap::Args)]
 pub(super) struct Password {
-    /// The name of the user
+    /// The name of the user; default: you
     #[arg(value_parser = name)]
-    name: String,
+    name: Option<String>,
 
     #[command(flatten)]
     new: NewPassword,
 
     #[command(flatten)]
-    node: Node,
+    query: Query,
+}
+
+/// Print or change the groups of a user.
+///
+/// Example: `flotilla user groups bob --add payments --remove shop`
+#[derive(Debug, clap::Args)]
+pub(super) struct Groups {
+    /// The name of the user
+    #[arg(value_parser = local_user)]
+    name: String,
+
+    /// Groups to add the user to, separated by commas
+    #[arg(long, value_name = "GROUP,…", value_delimiter = ',', value_parser = name)]
+    add: Vec<String>,
+
+    /// Groups to remove the user from, separated by commas
+    #[arg(long, value_name = "GROUP,…", value_delimiter = ',', value_parser = name)]
+    remove: Vec<String>,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+/// End all personal tokens and browser sessions of a user.
+///
+/// The user can log in again. To prevent that, first disable them at the issuer, or change their password.
+#[derive(Debug, clap::Args)]
+pub(super) struct Revoke {
+    /// NAME, or ISSUER/NAME for a user of single sign-on, exactly as the audit log writes it
+    name: String,
+
+    #[command(flatten)]
+    query: Query,
 }
 
 #[derive(Debug, clap::Args)]
@@ -109,7 +147,7 @@ pub(super) struct AddRobot {
     lifetime: Lifetime,
 
     #[command(flatten)]
-    node: Node,
+    query: Query,
 }
 
 /// Print a new token for a robot. The current token keeps working until you run this command again.
@@ -123,7 +161,7 @@ pub(super) struct Token {
     lifetime: Lifetime,
 
     #[command(flatten)]
-    node: Node,
+    query: Query,
 }
 
 #[derive(Debug, clap::Args)]
@@ -135,60 +173,131 @@ struct Lifetime {
 
 fn lifetime(text: &str) -> Result<Duration, &'static str> {
     let years = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-    let duration = crate::cli::input::duration(text).ok().filter(|duration| *duration <= years);
-    duration.ok_or("expected a duration such as 90d, at most ten years")
+    let duration = crate::cli::input::duration(text).ok().filter(|duration| !duration.is_zero() && *duration <= years);
+    duration.ok_or("expected a duration such as 90d, at most ten years; without this option, the token never expires")
 }
 
 fn name(text: &str) -> Result<String, &'static str> {
     is_name(text).then(|| text.to_owned()).ok_or("expected lower-case letters, digits, '-' and '.'")
 }
 
+fn local_user(text: &str) -> Result<String, &'static str> {
+    if text.contains('/') {
+        return Err("the groups of this user come from the issuer: change them there, or in `flotilla get issuer`");
+    }
+    name(text)
+}
+
 impl UserCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::Add(AddUser { name, admin, mut groups, new, node }) => {
+                Self::Add(AddUser { name, admin, mut groups, new, query }) => {
                     groups.extend(admin.then(|| ADMINS.to_owned()));
-                    let (password, hash) = new.read()?;
-                    put(&node, &User::new(name.clone(), groups, hash), None).await?;
-                    say(format_args!("created user {name}"));
-                    new.print(&password);
+                    let password = new.read()?;
+                    put(&query.node, &User::new(name.clone(), groups, hashed(&password)?), None).await?;
+                    new.show(&query, &name, &password, format!("created user {name}"))
                 }
-                Self::List(query) => list_users(&query).await?,
-                Self::Password(Password { name, new, node }) => {
-                    let (text, revision) = current(&node, "user", &name).await?;
-                    let (password, hash) = new.read()?;
-                    let mut user = User::parse(&text)?;
-                    user.password = hash;
-                    put(&node, &user, Some(revision)).await?;
-                    say(format_args!("changed the password of {name}"));
-                    new.print(&password);
-                }
+                Self::List(query) => list_users(&query).await,
+                Self::Password(password) => password.change().await,
+                Self::Groups(groups) => groups.change().await,
+                Self::Revoke(revoke) => revoke.run().await,
+                Self::Import(import) => import.run().await,
             }
-            Ok(ExitCode::SUCCESS)
+        })?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Password {
+    async fn change(self) -> anyhow::Result<()> {
+        let Self { name, new, query } = self;
+        let node = &query.node;
+        // Nodes before 0.14 do not know this.
+        let profile = node.get::<Profile>("/api/v1/account").await.map(|(profile, _)| profile);
+        let own_name = profile.as_ref().ok().and_then(|profile| profile.name.strip_prefix("user:")).map(str::to_owned);
+        let name = match (name, &own_name) {
+            (Some(name), _) => name,
+            (None, Some(own)) => own.clone(),
+            (None, None) => bail!("{} has no password: name the user whose password you want to change", profile?.name),
+        };
+        let is_own = own_name.as_ref() == Some(&name);
+        let has_sent_it = is_own && profile.is_ok_and(|profile| profile.login.as_deref() == Login::Password.name());
+        ensure!(is_name(&name), "{name} logs in through single sign-on: change the password there");
+        let password = if is_own {
+            let sent = node.own_login().filter(|_| has_sent_it).map(|(_, password)| password);
+            let current = sent.map_or_else(|| ask("Current password"), Ok)?;
+            let change = PasswordChange { current, new: new.read()? };
+            node.send(Method::PUT, "/api/v1/account/password", |request| request.json(&change)).await?;
+            change.new
+        } else {
+            let (text, revision) = current(node, "user", &name).await?;
+            let password = new.read()?;
+            put_text(node, User::with_password(&text, hashed(&password)?)?, Some(revision)).await?;
+            password
+        };
+        new.show(&query, &name, &password, format!("changed the password of {name}"))?;
+        if is_own { node.remember_password(&password) } else { Ok(()) }
+    }
+}
+
+impl Groups {
+    async fn change(self) -> anyhow::Result<()> {
+        let Self { name, add, remove, query } = self;
+        let (text, revision) = current(&query.node, "user", &name).await?;
+        let mut user = User::parse(&text)?;
+        let before = user.groups.clone();
+        for group in remove.iter().filter(|group| !before.contains(group)) {
+            complain(format_args!("warning: {name} is not in the group {group}"));
+        }
+        user.groups.retain(|group| !remove.contains(group));
+        for group in add {
+            if !user.groups.contains(&group) {
+                user.groups.push(group);
+            }
+        }
+        if user.groups != before {
+            put(&query.node, &user, Some(revision)).await?;
+        }
+        query.show(&json!({ "name": name, "groups": user.groups }), |_| match &user.groups[..] {
+            [] => format!("{name} is in no group"),
+            groups => format!("{name} is in {}", groups.join(", ")),
         })
     }
 }
 
+impl Revoke {
+    async fn run(self) -> anyhow::Result<()> {
+        let Self { name, query } = self;
+        let revocation = Revocation { user: name.clone() };
+        let response =
+            query.node.send(Method::POST, "/api/v1/revocations", |request| request.json(&revocation)).await?;
+        let changed: AccountChanged = response.json().await?;
+        query.show(&changed, |_| format!("ended all tokens and sessions of {name}"))?;
+        if !changed.unconfirmed.is_empty() {
+            let nodes = changed.unconfirmed.join(", ");
+            complain(format_args!("warning: these nodes accept them until they have caught up: {nodes}"));
+        }
+        Ok(())
+    }
+}
+
 impl NewPassword {
-    /// A password and its hash.
-    fn read(&self) -> anyhow::Result<(String, String)> {
-        let password = match self.password_stdin {
-            true if std::io::stdin().is_terminal() => {
-                password::parse(&ask("New password")?).map_err(anyhow::Error::msg)?
-            }
-            true => password::parse(&text::read_stdin()?).map_err(anyhow::Error::msg)?,
-            false => URL_SAFE_NO_PAD.encode(rand::random::<[u8; 15]>()),
+    fn read(&self) -> anyhow::Result<String> {
+        let typed = match self.password_stdin {
+            true if std::io::stdin().is_terminal() => ask("New password")?,
+            true => text::read_stdin()?,
+            false => return Ok(URL_SAFE_NO_PAD.encode(rand::random::<[u8; 15]>())),
         };
-        ensure!(password.len() >= PASSWORD_MIN, "the password must have at least {PASSWORD_MIN} characters");
-        let hash = hashed(&password)?;
-        Ok((password, hash))
+        password::parse(&typed).and_then(password::long_enough).map_err(anyhow::Error::msg)
     }
 
-    fn print(&self, password: &str) {
-        if !self.password_stdin {
-            say(format_args!("password: {password}"));
+    /// Prints what was done, and the password if it was created.
+    fn show(&self, query: &Query, name: &str, password: &str, done: String) -> anyhow::Result<()> {
+        if self.password_stdin {
+            return query.show(&json!({ "name": name }), |_| done);
         }
+        query.show(&json!({ "name": name, "password": password }), |_| format!("{done}\npassword: {password}"))
     }
 }
 
@@ -196,26 +305,27 @@ impl RobotCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::Add(AddRobot { name, groups, lifetime, node }) => {
+                Self::Add(AddRobot { name, groups, lifetime, query }) => {
                     let (token, stored) = lifetime.new_token();
-                    put(&node, &Robot::new(name.clone(), groups, vec![stored]), None).await?;
-                    say(format_args!("created robot {name}"));
-                    say(format_args!("token: {token}"));
+                    let created = json!({ "name": name, "token": token, "expires": stored.expires });
+                    put(&query.node, &Robot::new(name.clone(), groups, vec![stored]), None).await?;
+                    query.show(&created, |_| format!("created robot {name}\ntoken: {token}"))
                 }
-                Self::List(query) => list_robots(&query).await?,
-                Self::Token(Token { name, lifetime, node }) => {
-                    let (text, revision) = current(&node, "robot", &name).await?;
+                Self::List(query) => list_robots(&query).await,
+                Self::Token(Token { name, lifetime, query }) => {
+                    let (text, revision) = current(&query.node, "robot", &name).await?;
                     let mut robot = Robot::parse(&text)?;
                     let (token, stored) = lifetime.new_token();
+                    let created = json!({ "name": name, "token": token, "expires": stored.expires });
                     robot.tokens.push(stored);
                     let excess = robot.tokens.len().saturating_sub(TOKENS_MAX);
                     robot.tokens.drain(..excess);
-                    put(&node, &robot, Some(revision)).await?;
-                    say(format_args!("token: {token}"));
+                    put(&query.node, &robot, Some(revision)).await?;
+                    query.show(&created, |_| format!("token: {token}"))
                 }
             }
-            Ok(ExitCode::SUCCESS)
-        })
+        })?;
+        Ok(ExitCode::SUCCESS)
     }
 }
 
@@ -265,7 +375,11 @@ async fn current(node: &Node, kind: &str, name: &str) -> anyhow::Result<(String,
 
 /// Stores an account: a new one, or the next version of this revision.
 async fn put(node: &Node, account: &impl Serialize, revision: Option<String>) -> anyhow::Result<()> {
-    let text = serde_saphyr::to_string(account)?;
+    put_text(node, serde_saphyr::to_string(account)?, revision).await
+}
+
+/// The same for the text of one account, or of several new ones.
+async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow::Result<()> {
     let fill = |request: RequestBuilder| match &revision {
         Some(revision) => request.body(text).header(IF_MATCH, revision),
         None => request.body(text).header(IF_NONE_MATCH, "*"),

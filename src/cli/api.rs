@@ -1,11 +1,13 @@
 //! The HTTP client of the subcommands that talk to a running node.
 
+mod failure;
+mod stored;
+
 use std::collections::HashMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
@@ -14,8 +16,8 @@ use flotilla_raft::network::ConnectionFailure;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderValue, WARNING, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Client, ClientBuilder, Method, Request, RequestBuilder, Response, StatusCode, Url};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::output::{complain, say_answer};
@@ -26,18 +28,15 @@ use crate::secret;
 use crate::timestamp::now;
 use crate::values::pem::{self, Pem};
 use crate::values::{path, url};
+use failure::UnusableSecret;
+
+pub(super) use failure::{Failure, GaveUp, NoAnswer, PATIENCE, PAUSE, accepted, patiently, refusal, succeeded};
 
 /// Time limit for requests that only read.
 const LIMIT: Duration = Duration::from_secs(15);
 
 /// Time limit for requests that change something.
 const LONG_LIMIT: Duration = Duration::from_secs(600);
-
-/// How long to repeat work that fails temporarily.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The pause before work is repeated.
-pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// Time limit for connecting, and for the startup probe.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -47,14 +46,15 @@ const HEADING: &str = "Connection options";
 /// The nodes to send requests to.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct Node {
-    /// URLs of one or more nodes, separated by commas; the first one that answers is used. Default: port 5000 of this
-    /// machine
+    /// URLs of one or more nodes, separated by commas; the first one that answers is used. Default: the registry of
+    /// `flotilla login`; with a cluster secret or without a login, port 5000 of this machine
     // Not a default value of clap, which would show the option as required in its errors.
     #[arg(long = "url", env = "FLOTILLA_URL", value_name = "URL,…", value_delimiter = ',', value_parser = listed_url)]
     #[arg(help_heading = HEADING, hide_env_values = true)]
     urls: Vec<Url>,
 
-    /// The user to log in as. Without a password, the command asks for it. Default: the cluster secret, if this machine has it
+    /// The user to log in as. Without a password, the command asks for it. Default: the cluster secret, if this
+    /// machine has it, or else the stored login for the host
     #[arg(long, env = "FLOTILLA_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     #[arg(help_heading = HEADING)]
     user: Option<UserOption>,
@@ -65,10 +65,14 @@ pub(super) struct Node {
     secret_file: Option<PathBuf>,
 
     /// Certificate authority of the nodes (PEM), in addition to those of this machine; default: the one in the cluster
-    /// secret, if this machine has it
+    /// secret, if this machine has it, or else that of `flotilla login`
     #[arg(long, env = "FLOTILLA_CA", value_name = "FILE")]
     #[arg(help_heading = HEADING, value_parser = path::option())]
     node_ca: Option<PathBuf>,
+
+    /// Whether to use neither the cluster secret in its default place nor a stored login.
+    #[arg(skip)]
+    has_no_defaults: bool,
 
     #[arg(skip)]
     learned: Arc<Learned>,
@@ -87,6 +91,7 @@ struct Learned {
     probed: AtomicBool,
     /// The cluster that asked for a proof.
     cluster: OnceLock<Uuid>,
+    stored: stored::StoredLogins,
 }
 
 /// Where `flotilla serve` stores the cluster secret by default.
@@ -143,27 +148,10 @@ impl Query {
     }
 }
 
-#[derive(Deserialize)]
-struct Errors {
-    errors: Vec<OneError>,
-}
-
-#[derive(Deserialize)]
-struct OneError {
-    code: String,
-    message: String,
-}
-
 impl Node {
     /// A node on this machine, to which the secret file proves that its user is an administrator.
     pub(super) fn with_secret(url: &str, secret_file: PathBuf) -> Option<Self> {
-        Some(Self {
-            urls: vec![url.parse().ok()?],
-            user: None,
-            secret_file: Some(secret_file),
-            node_ca: None,
-            learned: Arc::default(),
-        })
+        Some(Self { urls: vec![url.parse().ok()?], secret_file: Some(secret_file), ..Self::default() })
     }
 
     /// Another node, to which the same user logs in.
@@ -171,13 +159,13 @@ impl Node {
         Some(Self { urls: vec![url.parse().ok()?], learned: Arc::default(), ..self.clone() })
     }
 
-    /// The URLs from the command line, or the default ones.
+    /// The URLs from the command line, or those of the chosen registry, or the default ones.
     pub(super) fn urls(&self) -> &[Url] {
         static DEFAULT: LazyLock<Vec<Url>> = LazyLock::new(|| {
             let local = ["http://127.0.0.1:5000", "https://127.0.0.1:5000"];
             local.iter().filter_map(|url| url.parse().ok()).collect()
         });
-        if self.urls.is_empty() { &DEFAULT } else { &self.urls }
+        if self.urls.is_empty() { self.chosen().map_or(&DEFAULT, |chosen| chosen.address.urls()) } else { &self.urls }
     }
 
     /// Sends a request to the first node that answers. `path` includes the query. There is no time limit for the
@@ -191,6 +179,7 @@ impl Node {
         path: &str,
         fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> anyhow::Result<Response> {
+        self.check_choice()?;
         let first = self.urls().first().context("--url is empty")?;
         self.execute(fill(self.client(first)?.request(method, joined(first, path)?)).build()?).await
     }
@@ -208,7 +197,10 @@ impl Node {
                 return Ok(answer);
             }
         }
-        if let Some(authorization) = self.authorization(request.url())? {
+        // A stored login is only for one host, so it is added for each attempt.
+        if !self.uses_stored_logins()
+            && let Some(authorization) = self.authorization(request.url())?
+        {
             request.headers_mut().insert(AUTHORIZATION, authorization);
         }
         let again = request.try_clone();
@@ -216,23 +208,22 @@ impl Node {
         if answer.status() != StatusCode::UNAUTHORIZED || self.user.is_some() {
             return Ok(answer);
         }
+        if self.own_login().is_some() {
+            return self.after_refusal(answer, again).await;
+        }
         let challenge = answer.headers().get(WWW_AUTHENTICATE).and_then(|challenge| challenge.to_str().ok());
         let service = challenge.and_then(|challenge| challenge.split_once("service=\"")?.1.split('"').next());
         if let Some(cluster) = service.and_then(|service| service.parse().ok()) {
             self.learned.cluster.get_or_init(|| cluster);
         }
-        ensure!(
-            self.secret_file.is_none() || is_private(answer.url()),
-            "the cluster secret is only used with https://. Use --user, or the URL http://127.0.0.1:5000 on the node"
-        );
+        ensure!(self.secret_file.is_none() || is_private(answer.url()), UnusableSecret::PlainHttp);
         match (again, self.proof(answer.url())?) {
             (Some(mut request), Some(proof)) => {
                 request.headers_mut().insert(AUTHORIZATION, proof);
                 let answer = self.try_each(request).await?;
                 ensure!(
                     answer.status() != StatusCode::UNAUTHORIZED,
-                    "{} does not accept the cluster secret: it belongs to another cluster, or the clocks differ",
-                    answer.url().origin().ascii_serialization()
+                    UnusableSecret::Refused(answer.url().origin().ascii_serialization())
                 );
                 Ok(answer)
             }
@@ -253,9 +244,9 @@ impl Node {
         Some((cluster, self.proof_for(cluster, answer.url()).ok()??))
     }
 
-    /// Whether a user was named, or a node has asked for a login.
+    /// Whether a user was named, a login is stored, or a node has asked for a login.
     pub(super) fn has_login(&self) -> bool {
-        self.user.is_some() || self.learned.cluster.get().is_some()
+        self.user.is_some() || self.learned.cluster.get().is_some() || self.own_login().is_some()
     }
 
     /// The header that logs in to a node: with the name and password, or with a proof of the cluster secret, which is
@@ -266,7 +257,7 @@ impl Node {
     pub(super) fn authorization(&self, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
         match &self.user {
             Some(user) => Ok(Some(HeaderValue::try_from(format!("Basic {}", STANDARD.encode(user.credentials())))?)),
-            None => self.proof(url),
+            None => Ok(self.proof(url)?.or_else(|| self.stored_authorization(url))),
         }
     }
 
@@ -282,7 +273,7 @@ impl Node {
     }
 
     fn secret_file(&self) -> Option<&Path> {
-        let default = Some(Path::new(SECRET_FILE)).filter(|file| file.exists());
+        let default = Some(Path::new(SECRET_FILE)).filter(|file| !self.has_no_defaults && file.exists());
         self.secret_file.as_deref().or(default)
     }
 
@@ -307,7 +298,10 @@ impl Node {
             _ if url.scheme() == "http" => return Ok(client),
             (Some(file), _) => pem::certificates(file)?,
             (None, Some(file)) => Pem::parse(secret::read(file)?.authority.as_bytes())?.certificates()?,
-            (None, None) => return Ok(client),
+            (None, None) => match self.remembered(url).and_then(|registry| registry.ca.as_ref()) {
+                Some(authority) => Pem::parse(authority.as_bytes())?.certificates()?,
+                None => return Ok(client),
+            },
         };
         let authority = authority.iter().map(|found| Certificate::from_der(found)).collect::<Result<Vec<_>, _>>()?;
         Ok(client.tls_certs_merge(authority))
@@ -337,6 +331,7 @@ impl Node {
             let copy = request.as_ref().and_then(Request::try_clone);
             let Some(mut attempt) = copy.or_else(|| request.take()) else { break };
             *attempt.url_mut() = joined(url, &path)?;
+            attempt.headers_mut().extend(self.stored_authorization(url).map(|login| (AUTHORIZATION, login)));
             match self.client(url)?.execute(attempt).await {
                 Ok(answer) if answer.headers().contains_key(FLOTILLA_NOT_READY) => unready = Some(answer),
                 Ok(answer) => {
@@ -358,8 +353,12 @@ impl Node {
         if let Some(answer) = unready {
             return Ok(answer);
         }
-        ensure!(!is_listening, "No answer from {}", silent.join(" or "));
-        bail!("No answer from {}. Use --url or FLOTILLA_URL to specify a running node", silent.join(" or "))
+        let advice = match (is_listening || self.has_no_defaults, self.urls.is_empty() && self.chosen().is_some()) {
+            (true, _) => "",
+            (false, true) => ". This is the registry of `flotilla login`; --url specifies another node",
+            (false, false) => ". Use --url or FLOTILLA_URL to specify a running node, or run `flotilla login URL`",
+        };
+        bail!(NoAnswer(format!("No answer from {}{advice}", silent.join(" or "))))
     }
 
     fn cause(&self, error: &reqwest::Error) -> String {
@@ -420,7 +419,7 @@ impl Node {
 }
 
 /// Whether nobody on the network can read a request to this URL.
-fn is_private(url: &Url) -> bool {
+pub(super) fn is_private(url: &Url) -> bool {
     url.scheme() == "https" || is_loopback(url)
 }
 
@@ -447,114 +446,6 @@ fn cause(error: &reqwest::Error) -> String {
     format!("{failure}{advice}")
 }
 
-/// Why a request failed.
-pub(super) enum Failure {
-    /// The same request would fail again.
-    Final(anyhow::Error),
-    /// No node answered, or it was busy.
-    Temporary(anyhow::Error),
-}
-
-impl Failure {
-    /// The reason.
-    pub(super) fn into_error(self) -> anyhow::Error {
-        match self {
-            Self::Final(error) | Self::Temporary(error) => error,
-        }
-    }
-}
-
-/// The context of an error that was temporary, but lasted too long.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum GaveUp {
-    AfterAMinute,
-    /// The registry wants no requests for longer than that.
-    AtOnce,
-}
-
-impl fmt::Display for GaveUp {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Self::AfterAMinute => "gave up after a minute",
-            Self::AtOnce => "stopped (run this again later to continue)",
-        })
-    }
-}
-
-/// Returns the response if its status is a success.
-///
-/// # Errors
-/// The error that the node reported.
-pub(super) async fn succeeded(answer: Response) -> Result<Response, Failure> {
-    let status = answer.status();
-    let is_final = status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
-    accepted(answer).await.map_err(if is_final { Failure::Final } else { Failure::Temporary })
-}
-
-/// Repeats work that fails temporarily for up to a minute after the first failure, as during an election or while a node
-/// restarts.
-///
-/// # Errors
-/// The last failure; with the context [`GaveUp`] if it was temporary.
-pub(super) async fn patiently<T>(mut work: impl AsyncFnMut() -> Result<T, Failure>) -> anyhow::Result<T> {
-    let (mut failing_since, mut last) = (None, String::new());
-    loop {
-        let result = work().await;
-        // Not since the beginning: the first node may have failed in the middle of a large blob.
-        let since = *failing_since.get_or_insert_with(Instant::now);
-        match result {
-            Ok(done) => return Ok(done),
-            Err(Failure::Final(error)) => return Err(error),
-            Err(Failure::Temporary(error)) if since.elapsed() > PATIENCE => {
-                return Err(error.context(GaveUp::AfterAMinute));
-            }
-            Err(Failure::Temporary(error)) => {
-                let reason = format!("{error:#}");
-                if reason != last {
-                    complain(format_args!("{reason}; trying again"));
-                    last = reason;
-                }
-            }
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-}
-
-/// Returns the response if its status is a success.
-///
-/// # Errors
-/// The error that the node reported.
-pub(super) async fn accepted(answer: Response) -> anyhow::Result<Response> {
-    let status = answer.status();
-    if status.is_success() {
-        return Ok(answer);
-    }
-    let body = answer.text().await.unwrap_or_default();
-    let advice = match status {
-        StatusCode::UNAUTHORIZED => ". Use --user NAME, or --secret-file where the cluster secret is",
-        _ => "",
-    };
-    bail!("{}{advice}", refusal(status, &body))
-}
-
-fn refusal(status: StatusCode, body: &str) -> String {
-    match serde_json::from_str::<Errors>(body) {
-        Ok(Errors { errors }) if !errors.is_empty() => {
-            let reason = |error: OneError| match error.code.as_str() {
-                // The code for everything that has no code in the specification. It would not help the user.
-                "UNSUPPORTED" => error.message,
-                code => format!("{} ({code})", error.message),
-            };
-            let reasons: Vec<_> = errors.into_iter().map(reason).collect();
-            reasons.join("; ")
-        }
-        _ => {
-            let advice = if status == StatusCode::NOT_FOUND { " (is this a node of Flotilla?)" } else { "" };
-            format!("status {status}: {}{advice}", body.chars().take(200).collect::<String>().trim())
-        }
-    }
-}
-
 /// The path in a `Link` header with `rel="next"`.
 fn next_of(link: &str) -> Option<String> {
     let (path, parameters) = link.strip_prefix('<')?.split_once('>')?;
@@ -572,13 +463,6 @@ pub(super) fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::R
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_refusal_is_told_in_the_nodes_own_words() {
-        let body = r#"{"errors":[{"code":"DENIED","message":"tag v1 is immutable","detail":null}]}"#;
-        assert_eq!(refusal(StatusCode::FORBIDDEN, body), "tag v1 is immutable (DENIED)");
-        assert_eq!(refusal(StatusCode::BAD_GATEWAY, "<html>"), "status 502 Bad Gateway: <html>");
-    }
 
     #[test]
     fn the_next_page_is_read_from_its_link() {

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::DocumentName;
 use reqwest::{Method, RequestBuilder, StatusCode};
+use serde_json::json;
 use similar::TextDiff;
 
 use super::api::{self, Node};
-use super::documents::{change, text_at};
-use super::output::{complain, say, say_lines};
+use super::documents::{show_changes, text_at};
+use super::output::{Format, complain, say, say_lines};
 use super::stopped::{decides_on_pods, show_stopped};
-use super::{confirm, input};
+use super::{confirm, input, retention};
 use crate::api::documents::DocumentVersions;
 use crate::documents::{Document, files, join, parse_stored, removals};
 use crate::values::text;
@@ -46,6 +47,9 @@ pub(super) struct Apply {
     if_match: Option<u64>,
 
     #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
     node: Node,
 }
 
@@ -64,7 +68,7 @@ impl Apply {
             bail!("{flaw}");
         }
         documents.iter().for_each(|document| say(format_args!("{} is valid", document.name)));
-        Ok(())
+        self.format.report(&json!({ "valid": Vec::from_iter(documents.iter().map(|document| &document.name)) }))
     }
 
     fn is_piped(&self) -> bool {
@@ -78,13 +82,14 @@ impl Apply {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
         }
-        let (mut is_asked, mut deciding) = (false, Vec::new());
+        let (mut is_asked, mut changes_retention, mut deciding) = (false, false, Vec::new());
         for Document { name, text, .. } in &documents {
             let old = match versions.iter().any(|version| version.document == *name) {
                 true => Some(text_at(&self.node, name, revision).await?),
                 false => None,
             };
             is_asked |= self.show(name, old.as_deref(), text);
+            changes_retention |= old.as_ref() != Some(text) && name.kind() == "retention";
             if old.as_ref() != Some(text) && decides_on_pods(name) {
                 deciding.push((name.clone(), text.clone()));
             }
@@ -95,7 +100,7 @@ impl Apply {
                 Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),
                 None if self.diff => {
                     complain("nothing was changed: add --yes to apply this");
-                    return Ok(());
+                    return self.format.report(&json!({ "changes": [] }));
                 }
                 None => {}
             }
@@ -105,7 +110,11 @@ impl Apply {
             Some(revision) => request.body(body).header("if-match", format!("\"{revision}\"")),
             None => request.body(body).query(&[("unchanged_since", revision)]),
         };
-        change(&self.node, Method::PUT, "/api/v1/documents", fill).await
+        show_changes(self.node.send(Method::PUT, "/api/v1/documents", fill).await?, self.format).await?;
+        if changes_retention {
+            retention::warn_of_deletions(&self.node).await;
+        }
+        Ok(())
     }
 
     /// Prints what changes. Returns whether that should be confirmed.

@@ -1,7 +1,6 @@
 //! `flotilla audit`: who did what.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::ValueEnum as _;
 use flotilla_storage::Digest;
@@ -15,7 +14,6 @@ use crate::api::audit::AuditRecords;
 use crate::audit::Action;
 use crate::documents::access::ANONYMOUS;
 use crate::escape;
-use crate::timestamp::{now, rfc3339};
 use crate::values::name;
 
 /// Search the audit logs of all nodes, and print the newest 1,000 matching requests.
@@ -33,20 +31,20 @@ pub(super) struct Audit {
     repository: Option<String>,
 
     /// Only requests for this manifest or blob, also by a tag. May be repeated
-    #[arg(long)]
+    #[arg(long, value_parser = input::digest)]
     digest: Vec<Digest>,
 
     /// Only requests that read something, that change something, or that were refused
     #[arg(long)]
     action: Option<Action>,
 
-    /// How far to go back
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = input::duration)]
-    since: Duration,
+    /// How far to go back: a duration, a date such as 2026-12-17, or a time such as 2026-12-17T08:00 (UTC)
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = input::time)]
+    since: String,
 
-    /// Leave out requests from the last DURATION, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = input::duration)]
-    until: Option<Duration>,
+    /// Leave out requests after this date or time, or within the last duration, such as 10m
+    #[arg(long, value_name = "TIME", value_parser = input::time)]
+    until: Option<String>,
 
     #[command(flatten)]
     query: Query,
@@ -54,10 +52,12 @@ pub(super) struct Audit {
 
 impl Audit {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let ago = |time: Duration| rfc3339(now().saturating_sub(time).as_millis() as u64);
+        if self.until.as_ref().is_some_and(|until| *until < self.since) {
+            complain(format_args!("warning: --until is before --since ({}): choose an earlier --since", self.since));
+        }
         let mut parameters = form_urlencoded::Serializer::new(String::new());
-        parameters.append_pair("since", &ago(self.since));
-        parameters.extend_pairs(self.until.map(|until| ("until", ago(until))));
+        parameters.append_pair("since", &self.since);
+        parameters.extend_pairs(self.until.iter().map(|until| ("until", until)));
         parameters.extend_pairs(self.who.iter().map(|who| ("who", full_name(who))));
         parameters.extend_pairs(self.repository.iter().map(|repository| ("repository", repository)));
         parameters.extend_pairs(self.digest.iter().map(|digest| ("digest", digest.to_string())));

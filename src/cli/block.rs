@@ -7,13 +7,15 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_storage::Digest;
 use reqwest::header::{ETAG, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
+use serde_json::json;
 
 use super::api::{self, Failure, Node};
 use super::confirm;
-use super::documents::{change, show_changes, texts};
-use super::output::{complain, counted, say};
+use super::documents::{tell_changes, texts};
+use super::output::{Format, complain, counted, say};
 use crate::api::audit::AuditRecords;
 use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
+use crate::api::documents::DocumentChanges;
 use crate::audit::AuditRecord;
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
 use crate::documents::image_reference::{lone_digest, without_scheme};
@@ -69,6 +71,9 @@ pub(super) struct BlockCommand {
     dry_run: bool,
 
     #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
     node: Node,
 }
 
@@ -77,6 +82,9 @@ pub(super) struct BlockCommand {
 pub(super) struct Unblock {
     /// The image as it was blocked, or the name of the block, as in a refusal
     image: String,
+
+    #[command(flatten)]
+    format: Format,
 
     #[command(flatten)]
     node: Node,
@@ -157,6 +165,7 @@ impl BlockCommand {
         }
         self.show(&plan).await;
         if self.dry_run {
+            self.format.report(&json!({ "blocked": false, "plan": plan }))?;
             return Ok(ExitCode::SUCCESS);
         }
         if !self.yes {
@@ -164,6 +173,8 @@ impl BlockCommand {
             ensure!(answer.context("Nothing was blocked: add --yes to block this")?, "Nothing was blocked");
             written = Some(self.write(&plan).await?);
         }
+        let is_confirmed = written.as_ref().is_some_and(Result::is_ok);
+        self.format.report(&json!({ "blocked": true, "confirmed": is_confirmed, "plan": plan }))?;
         match (written.transpose(), plan.incomplete) {
             (Err(error), Some(reason)) => bail!("{error:#}. The block is also incomplete: {reason}"),
             (Ok(_), Some(reason)) => bail!("the block is in force, but incomplete: {reason}"),
@@ -210,7 +221,7 @@ impl BlockCommand {
         };
         // The same text changes nothing, so it may be sent again while a leader is elected.
         let answer = api::patiently(async || update(&self.node, &name, "", &merged).await).await?;
-        Ok(show_changes(answer.expect("there is always a text to write")).await)
+        Ok(tell_changes(&answer.expect("there is always a text to write").json().await?))
     }
 
     async fn show(&self, plan: &BlockPlan) {
@@ -304,9 +315,14 @@ impl Unblock {
             !lifted.is_empty(),
             "no block has this name or image. Blocked are [{images}]; `flotilla get block` prints all"
         );
+        let mut changes = Vec::new();
         for Block { name, .. } in &lifted {
-            change(&self.node, Method::DELETE, &format!("/api/v1/documents/block/{name}"), |request| request).await?;
+            let path = format!("/api/v1/documents/block/{name}");
+            let done: DocumentChanges = self.node.send(Method::DELETE, &path, |request| request).await?.json().await?;
+            tell_changes(&done)?;
+            changes.extend(done.changes);
         }
+        self.format.report(&json!({ "changes": changes }))?;
         let overlaps = |other: &&Block| {
             lifted.iter().flat_map(|block| &block.digests).any(|digest| other.digests.contains(digest))
         };

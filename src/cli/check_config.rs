@@ -10,9 +10,10 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use flotilla_storage::data_dir;
 use rustix::fs::{Access, access};
+use serde_json::{Map, json};
 
 use super::input;
-use super::output::{complain, say_document};
+use super::output::{Format, complain, say_document};
 use crate::config::{Config, Flags, Loaded, TlsFiles};
 use crate::documents;
 use crate::http::certificate::{CertificateSource, PortCertificate};
@@ -28,6 +29,9 @@ use crate::timestamp::{expiry, now};
 pub(super) struct CheckConfig {
     #[command(flatten)]
     settings: Flags,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 impl CheckConfig {
@@ -36,7 +40,13 @@ impl CheckConfig {
             Ok(loaded) => loaded,
             Err(exit) => return Ok(exit),
         };
-        say_document(render(&loaded)?.trim_end());
+        if self.format.is_json() {
+            let source = |key: &String| (key.clone(), loaded.origin(key).to_string().into());
+            let sources = Map::from_iter(Config::keys().iter().map(source));
+            self.format.report(&json!({ "settings": loaded.config, "sources": sources }))?;
+        } else {
+            say_document(render(&loaded)?.trim_end());
+        }
         let problems = problems(&loaded.config);
         for (key, problem) in &problems {
             complain(format_args!("{key} ({}): {problem:#}", loaded.origin(key)));

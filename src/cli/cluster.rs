@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
-use super::api::{self, Node};
+use super::api::{self, Node, Query};
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
 use super::output::say;
@@ -35,7 +35,7 @@ pub(super) enum Cluster {
     ///
     /// Run this once, with the URL of any node. Make sure first that nothing runs at the old addresses, or can start there again,
     /// or there will be two clusters. The command can only check the old addresses that the nodes still reach.
-    ConfirmMove(Node),
+    ConfirmMove(Query),
     Recover(Recover),
 }
 
@@ -54,8 +54,8 @@ impl Cluster {
                 say(format_args!("The upgrade is complete."));
                 Ok(ExitCode::SUCCESS)
             }
-            Self::ConfirmMove(node) => {
-                api::run(confirm_move(node))?;
+            Self::ConfirmMove(query) => {
+                api::run(confirm_move(query))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Recover(recover) => {
@@ -66,18 +66,15 @@ impl Cluster {
     }
 }
 
-async fn confirm_move(node: Node) -> anyhow::Result<()> {
-    let response = node.send(Method::POST, "/api/v1/cluster/confirm-move", |request| request).await?;
-    let ConfirmedMove { nodes } = response.json().await?;
-    for (name, address) in &nodes {
-        say(format_args!("{name} has moved to {address}."));
-    }
-    if nodes.is_empty() {
-        say("No node waits for a confirmation.");
-    } else {
-        say("The cluster records this within seconds: `flotilla status --wait 10m` waits for it.");
-    }
-    Ok(())
+async fn confirm_move(query: Query) -> anyhow::Result<()> {
+    let response = query.node.send(Method::POST, "/api/v1/cluster/confirm-move", |request| request).await?;
+    query.show(&response.json().await?, |ConfirmedMove { nodes }| {
+        if nodes.is_empty() {
+            return "No node waits for a confirmation.".to_owned();
+        }
+        let moved = String::from_iter(nodes.iter().map(|(name, address)| format!("{name} has moved to {address}.\n")));
+        format!("{moved}The cluster records this within seconds: `flotilla status --wait 10m` waits for it.")
+    })
 }
 
 /// Continue with one node after a majority was lost for good.

@@ -5,14 +5,15 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use flotilla_raft::{DocumentName, InvalidName};
 use reqwest::{Method, RequestBuilder, Response};
+use serde_json::{Value, json};
 
 use super::api::{self, Node};
 use super::confirm;
 use super::input;
-use super::output::{complain, say, say_document, say_lines, table};
+use super::output::{Format, complain, say, say_document, table};
 use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
-use crate::documents::join;
+use crate::documents::{join, removals, yaml};
 
 /// The commands for documents of any kind.
 #[derive(Debug, clap::Subcommand)]
@@ -47,6 +48,9 @@ pub(super) struct Get {
     revision: Option<u64>,
 
     #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
     node: Node,
 }
 
@@ -54,8 +58,11 @@ pub(super) struct Get {
 #[derive(Debug, clap::Args)]
 pub(super) struct History {
     /// The document, such as settings, access, policy/production or user/alice
-    #[arg(value_name = "KIND/NAME", value_parser = document)]
+    #[arg(value_name = "KIND/NAME", value_parser = |text: &str| document("history", text))]
     document: Option<DocumentName>,
+
+    #[command(flatten)]
+    format: Format,
 
     #[command(flatten)]
     node: Node,
@@ -65,39 +72,48 @@ pub(super) struct History {
 #[derive(Debug, clap::Args)]
 pub(super) struct Rollback {
     /// The document, such as settings, access, policy/production or user/alice
-    #[arg(value_name = "KIND/NAME", value_parser = document)]
+    #[arg(value_name = "KIND/NAME", value_parser = |text: &str| document("rollback", text))]
     document: DocumentName,
 
     /// Restore the version that was in force at this revision
     #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     to: u64,
 
-    /// Do not ask, even if images that are in use could not start again
+    /// Do not ask, even if rules disappear or images that are in use could not start again
     #[arg(long)]
     yes: bool,
+
+    #[command(flatten)]
+    format: Format,
 
     #[command(flatten)]
     node: Node,
 }
 
 /// Delete a document, such as a policy or a user. Deleted settings return to their defaults.
+///
+/// In a terminal, the command asks in the same cases as `flotilla apply`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
     /// The document, such as settings, access, policy/production or user/alice
-    #[arg(value_name = "KIND/NAME", value_parser = document)]
+    #[arg(value_name = "KIND/NAME", value_parser = |text: &str| document("delete", text))]
     document: DocumentName,
 
-    /// Do not ask, even if images that are in use could not start again
+    /// Do not ask, even if rules disappear or images that are in use could not start again
     #[arg(long)]
     yes: bool,
+
+    #[command(flatten)]
+    format: Format,
 
     #[command(flatten)]
     node: Node,
 }
 
-fn document(text: &str) -> Result<DocumentName, String> {
+/// Parses the argument of a command that `flotilla tag` has as well.
+fn document(command: &str, text: &str) -> Result<DocumentName, String> {
     match text.contains(':') {
-        true => Err("this is a tag: use `flotilla tag history` or `flotilla tag rollback`".to_owned()),
+        true => Err(format!("this is a tag: use `flotilla tag {command} REPOSITORY:TAG`")),
         false => text.parse().map_err(|error: InvalidName| error.to_string()),
     }
 }
@@ -106,18 +122,31 @@ impl Get {
     fn run(self) -> anyhow::Result<()> {
         let what = self.what.as_deref().map(|what| what.trim_end_matches('/'));
         let texts = api::run(texts(&self.node, what, self.revision))?;
-        if texts.is_empty() && matches!(what, Some("settings" | "settings/default")) {
-            say_document("# No settings have been applied: the defaults are in force.\nkind: settings");
-            return Ok(());
-        }
+        let texts = if texts.is_empty() { Vec::from_iter(what.and_then(template)) } else { texts };
         ensure!(
-            !texts.is_empty() || self.what.is_none(),
+            !texts.is_empty() || what.is_none(),
             "there is no document {}; `flotilla history` lists all",
-            self.what.unwrap_or_default()
+            what.unwrap_or_default()
         );
+        if self.format.is_json() {
+            let documents = texts.iter().map(|text| json!({ "content": yaml::<Value>(text).ok(), "text": text }));
+            return self.format.report(&json!({ "documents": Vec::from_iter(documents) }));
+        }
         say_document(join(texts).trim_end());
         Ok(())
     }
+}
+
+/// What is in force without a document, for the kinds that have only one.
+fn template(what: &str) -> Option<String> {
+    let kind = what.trim_end_matches("/default");
+    let meaning = match kind {
+        "settings" => "No settings have been applied: the defaults are in force",
+        "retention" => "No retention rules or quotas have been applied: no tag is deleted",
+        "access" => "No access rules have been applied: only administrators have access",
+        _ => return None,
+    };
+    Some(format!("# {meaning}.\nkind: {kind}"))
 }
 
 /// Gets the text of one document, of all documents of a kind, or of all documents: at a revision, or now.
@@ -141,16 +170,17 @@ pub(super) async fn text_at(node: &Node, document: &DocumentName, revision: u64)
 impl History {
     fn run(self) -> anyhow::Result<()> {
         let path = self.document.map_or_else(String::new, |document| format!("/{document}/history"));
-        let (DocumentVersions { mut versions, .. }, _) = api::run(self.node.get(&format!("/api/v1/documents{path}")))?;
-        versions.sort_by_key(|version| std::cmp::Reverse(version.revision));
-        let mut table = table(["document", "revision", "time", "actor", ""]);
-        for version in versions {
-            let deleted = if version.deleted { "deleted" } else { "" };
-            let document = version.document.to_string();
-            table.add_row([&document, &version.revision.to_string(), &version.time, &version.actor, deleted]);
-        }
-        say_lines(table);
-        Ok(())
+        let (mut found, _): (DocumentVersions, _) = api::run(self.node.get(&format!("/api/v1/documents{path}")))?;
+        found.versions.sort_by_key(|version| std::cmp::Reverse(version.revision));
+        self.format.show(&found, |found| {
+            let mut table = table(["document", "revision", "time", "actor", ""]);
+            for version in &found.versions {
+                let deleted = if version.deleted { "deleted" } else { "" };
+                let document = version.document.to_string();
+                table.add_row([&document, &version.revision.to_string(), &version.time, &version.actor, deleted]);
+            }
+            table.to_string()
+        })
     }
 }
 
@@ -160,14 +190,16 @@ impl Rollback {
         let fill = |request: RequestBuilder| request.json(&DocumentRollback { revision: self.to });
         api::run(async {
             // If there was no such version, the request below says so.
-            let text =
-                text_at(&self.node, &self.document, self.to).await.ok().filter(|_| decides_on_pods(&self.document));
-            if show_stopped(&self.node, Vec::from_iter(text.map(|text| (self.document.clone(), text)))).await
-                && !self.yes
-            {
+            let text = text_at(&self.node, &self.document, self.to).await.ok();
+            let removes = match &text {
+                Some(text) => show_removed_rules(&self.node, &self.document, text).await?,
+                None => false,
+            };
+            let deciding = text.filter(|_| decides_on_pods(&self.document)).map(|text| (self.document.clone(), text));
+            if (show_stopped(&self.node, Vec::from_iter(deciding)).await || removes) && !self.yes {
                 ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
             }
-            change(&self.node, Method::POST, &path, fill).await
+            show_changes(self.node.send(Method::POST, &path, fill).await?, self.format).await
         })
     }
 }
@@ -177,30 +209,46 @@ impl Delete {
         api::run(async {
             let is_signer = self.document.kind() == "signer";
             let policies = if is_signer { texts(&self.node, Some("policy"), None).await? } else { Vec::new() };
-            if show_stopped_without(&self.node, &self.document, &policies).await && !self.yes {
+            let empty = format!("kind: {}", self.document.kind());
+            let removes = show_removed_rules(&self.node, &self.document, &empty).await?;
+            if (show_stopped_without(&self.node, &self.document, &policies).await || removes) && !self.yes {
                 ensure!(confirm::ask("Delete it?", false).await? != Some(false), "Nothing was changed");
             }
-            change(&self.node, Method::DELETE, &format!("/api/v1/documents/{}", self.document), |request| request).await
+            let path = format!("/api/v1/documents/{}", self.document);
+            show_changes(self.node.send(Method::DELETE, &path, |request| request).await?, self.format).await
         })
     }
 }
 
-/// Sends a change and prints the result for each document.
-pub(super) async fn change(
-    node: &Node,
-    method: Method,
-    path: &str,
-    fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
-) -> anyhow::Result<()> {
-    show_changes(node.send(method, path, fill).await?).await
+/// Prints the rules that would disappear if a document got this text. Returns whether there are any.
+async fn show_removed_rules(node: &Node, name: &DocumentName, new: &str) -> anyhow::Result<bool> {
+    let path = format!("/api/v1/documents/{name}");
+    let response = node.open(Method::GET, &path, |request| request.timeout(api::PATIENCE)).await?;
+    // There is no such document, or the change will get the same refusal.
+    if response.status().is_client_error() {
+        return Ok(false);
+    }
+    let mut removed = removals::between(&api::accepted(response).await?.text().await?, new);
+    removed.retain(|removal| removal.is_protective);
+    removed.iter().for_each(|removal| complain(format_args!("{name}: this removes {}", removal.what)));
+    Ok(!removed.is_empty())
 }
 
 /// Prints the response to a change.
 ///
 /// # Errors
 /// A node has not confirmed a block.
-pub(super) async fn show_changes(answer: Response) -> anyhow::Result<()> {
-    let DocumentChanges { changes, unconfirmed } = answer.json().await?;
+pub(super) async fn show_changes(answer: Response, format: Format) -> anyhow::Result<()> {
+    let changes = answer.json().await?;
+    format.report(&changes)?;
+    tell_changes(&changes)
+}
+
+/// Prints changes for people.
+///
+/// # Errors
+/// A node has not confirmed a block.
+pub(super) fn tell_changes(DocumentChanges { changes, unconfirmed }: &DocumentChanges) -> anyhow::Result<()> {
     for ChangedDocument { document, revision, result, warnings } in changes {
         warnings.iter().for_each(|warning| {
             complain(format_args!("warning: {document}: {}", warning.trim_start_matches(&format!("{document}: "))))

@@ -1,4 +1,4 @@
-//! Commands of the releases before 0.2, for scripts that still use them: `settings`, `node list`, and `policy` with
+//! Commands of the releases before 0.2, for scripts that still use them: `settings`, and `policy` with
 //! `apply`, `list`, `get`, `delete`, `history` and `rollback`. No help shows them. They print what they printed then, from
 //! the routes of that time ([`crate::api::former`]).
 
@@ -14,9 +14,7 @@ use super::input;
 use super::output::{say, say_document, say_lines, table};
 use crate::api::documents::DocumentChanges;
 use crate::api::former::with_kind;
-use crate::api::status::ClusterStatus;
 use crate::documents::parse_stored;
-use crate::health::members::NodeStatus;
 
 /// Print and replace the settings; today: `flotilla get settings` and `flotilla apply`
 #[derive(Debug, clap::Subcommand)]
@@ -90,13 +88,6 @@ pub(super) enum Policy {
         #[command(flatten)]
         node: Node,
     },
-}
-
-/// List the members; today: `flotilla cluster status`
-#[derive(Debug, clap::Args)]
-pub(super) struct NodeList {
-    #[command(flatten)]
-    node: Node,
 }
 
 #[derive(Deserialize)]
@@ -229,28 +220,4 @@ async fn history(node: &Node, name: &str) -> anyhow::Result<()> {
     }
     say_lines(table);
     Ok(())
-}
-
-impl NodeList {
-    pub(super) async fn run(self) -> anyhow::Result<()> {
-        let (status, _): (ClusterStatus, _) = self.node.get("/api/v1/cluster").await?;
-        let mut table = table(["name", "id", "role", "reachable", "zone", "weight", "url", "state"]);
-        for node in status.nodes {
-            let role = format!("{:?}", node.role).to_lowercase();
-            let (reachable, state) = (if node.reachable { "yes" } else { "no" }.to_owned(), state(&node));
-            // All nodes have the same weight today.
-            table.add_row([node.name, node.id, role, reachable, node.zone, "1".to_owned(), node.url, state]);
-        }
-        say_lines(table);
-        Ok(())
-    }
-}
-
-fn state(node: &NodeStatus) -> String {
-    match (node.draining, node.blobs, &node.waits_for) {
-        (true, Some(blobs), _) if blobs.is_drained() => "drained".to_owned(),
-        (true, ..) => "draining".to_owned(),
-        (false, _, Some(waits_for)) => format!("no vote: {waits_for}"),
-        (false, ..) => String::new(),
-    }
 }

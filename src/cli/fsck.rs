@@ -1,6 +1,6 @@
 //! `flotilla fsck`: verifies the data of a stopped node.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,9 +8,11 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use flotilla_raft::recovery::{self, Verified};
 use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file};
+use serde_json::json;
 
 use super::api;
-use super::output::{complain, counted, say};
+use super::output::{Format, complain, counted, say};
+use super::progress::{Amount, ProgressBar};
 use crate::cluster::recovery::{each_file, incomplete_images};
 use crate::upkeep::{Verification, take_back};
 use crate::{lifecycle, node_id};
@@ -28,6 +30,9 @@ pub(super) struct Fsck {
     /// Move damaged blobs to `damaged/`. When the node starts, it copies them from other nodes
     #[arg(long)]
     repair: bool,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 impl Fsck {
@@ -43,7 +48,9 @@ impl Fsck {
         let disk = BlobStore::open(dir, 0)?;
         take_back(&disk)?;
         let (mut damaged, mut files) = (HashSet::new(), 0_u64);
-        for (digest, _) in disk.list()? {
+        let blobs = disk.list()?;
+        let progress = ProgressBar::start("verified", Amount::Bytes(blobs.iter().map(|(_, size)| size).sum()));
+        for (digest, size_bytes) in blobs {
             files += 1;
             let path = disk.path(&digest);
             let is_intact = match disk.open_blob(&digest) {
@@ -53,6 +60,7 @@ impl Fsck {
                 Ok(None) => continue,
                 Err(error) => Err(error),
             };
+            progress.add(size_bytes);
             if is_intact.unwrap_or_else(|error| {
                 complain(format_args!("{}: {error}", path.display()));
                 false
@@ -62,6 +70,7 @@ impl Fsck {
             damaged.insert(digest);
             complain(format_args!("{} is damaged", path.display()));
         }
+        drop(progress);
         say(format_args!("Blobs: {files} verified, {} damaged", damaged.len()));
 
         let read = api::run(async {
@@ -103,6 +112,15 @@ impl Fsck {
                 counted(elsewhere, "blob")
             ));
         }
+        self.format.report(&json!({
+            "blobs": files,
+            "damaged": BTreeSet::from_iter(&damaged),
+            "missing": BTreeSet::from_iter(lost.difference(&damaged)),
+            "elsewhere": elsewhere,
+            "incomplete_images": incomplete,
+            "log_entries": entries,
+            "state_rows": rows,
+        }))?;
         if lost.is_empty() && incomplete == 0 {
             return Ok(ExitCode::SUCCESS);
         }

@@ -7,6 +7,7 @@ use flotilla_storage::Digest;
 use reqwest::Method;
 
 use super::api::{self, Query};
+use super::input;
 use super::output::{counted, table};
 use crate::api::gc::{DigestUse, GcPlan, GcReport, Unused};
 
@@ -24,6 +25,7 @@ pub(super) enum Gc {
 #[derive(Debug, clap::Args)]
 pub(super) struct Explain {
     /// The digest of a blob or manifest
+    #[arg(value_parser = input::digest)]
     digest: Digest,
 
     #[command(flatten)]

@@ -4,7 +4,8 @@ use clap::Command;
 use clap::builder::StyledStr;
 
 /// Each heading with its commands. The reference in the manual has the same order.
-pub(super) const GROUPS: [(&str, &[&str]); 8] = [
+pub(super) const GROUPS: [(&str, &[&str]); 9] = [
+    ("Log in", &["login", "logout", "whoami", "registry"]),
     ("Run nodes", &["dev", "serve", "check-config", "secret", "ca"]),
     ("Operate the cluster", &["status", "cluster", "node", "drill", "scrub", "fsck"]),
     ("Change settings, rules and policies", &["apply", "get", "history", "rollback", "delete"]),

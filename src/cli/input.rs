@@ -4,8 +4,13 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+
 use super::output::complain;
 use crate::config::{Flags, Loaded};
+use crate::documents::image_reference::without_scheme;
+use crate::timestamp::{now, rfc3339};
 use crate::values;
 
 /// Exit status for invalid arguments or configuration, as in clap.
@@ -31,6 +36,28 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
+/// Parses a date, a time, or how long ago it was. Returns it in RFC 3339 format.
+pub(super) fn time(text: &str) -> Result<String, &'static str> {
+    let time = match duration(text) {
+        Ok(ago) => now().saturating_sub(ago),
+        Err(_) => values::duration::point_in_time(text, now())?,
+    };
+    Ok(rfc3339(time.as_millis() as u64))
+}
+
+/// Parses the name of a repository, also after a prefix such as `docker://`. What follows that usually begins with a
+/// registry, and then the error says to leave it out.
+pub(super) fn repository(text: &str) -> Result<RepositoryName, String> {
+    let text = values::text::bare(text);
+    values::name::repository(if values::name::without_registry(text).is_some() { text } else { without_scheme(text) })
+}
+
+/// Parses a digest, also at the end of the name of an image, as in the status of a pod.
+pub(super) fn digest(text: &str) -> Result<Digest, String> {
+    let text = without_scheme(values::text::bare(text));
+    text.rsplit_once('@').map_or(text, |(_, digest)| digest).parse::<Digest>().map_err(|error| error.to_string())
+}
+
 /// Parses a revision.
 pub(super) fn revision(text: &str) -> Result<u64, &'static str> {
     text.parse().map_err(|_| "expected a revision, such as 12")
@@ -39,4 +66,27 @@ pub(super) fn revision(text: &str) -> Result<u64, &'static str> {
 /// A pattern for repositories that can match one.
 pub(super) fn repositories(text: &str) -> Result<String, String> {
     crate::values::patterns::filter(text).map(|pattern| pattern.as_str().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_a_date_a_time_or_a_duration() {
+        assert!(time("2026-12-17").unwrap().starts_with("2026-12-17T00:00:00"));
+        assert!(time("2026-12-17T09:30:00+01:00").unwrap().starts_with("2026-12-17T08:30:00"));
+        assert!(time("2h").unwrap() < time("1h").unwrap());
+        assert!(time("yesterday").unwrap_err().contains("such as 2026-12-17"));
+    }
+
+    #[test]
+    fn the_prefixes_of_other_tools_are_dropped_or_explained() {
+        let zeros = format!("sha256:{}", "0".repeat(64));
+        for scheme in ["docker://", "docker-pullable://", "oci://"] {
+            assert_eq!(repository(&format!("{scheme}team/app")).unwrap().as_str(), "team/app");
+            assert!(repository(&format!("{scheme}reg.example/team/app")).unwrap_err().ends_with("write team/app"));
+            assert_eq!(digest(&format!("{scheme}reg.example/app@{zeros}")).unwrap().to_string(), zeros);
+        }
+    }
 }

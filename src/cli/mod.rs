@@ -1,7 +1,7 @@
 //! The command line, with one file for each subcommand.
 //!
-//! Exit status: 0 for success, 1 for failure, 2 for invalid arguments or configuration. `cluster status` and `drill`
-//! have their own meanings, described in their help texts.
+//! Exit status: 0 for success, 1 for failure, 2 for invalid arguments or configuration, 4 for no answer.
+//! `cluster status`, `drill` and `export` have their own meanings, described in their help texts.
 
 mod access;
 mod account;
@@ -22,15 +22,21 @@ mod drill;
 mod former;
 mod fsck;
 mod gc;
+mod habits;
 mod help;
 mod input;
+#[cfg(test)]
+mod json_tests;
+mod login;
 mod node;
 mod node_setup;
 mod output;
 mod password;
 mod policy;
+mod progress;
 #[cfg(test)]
 mod reference_tests;
+mod remembered;
 mod repository;
 mod retention;
 mod running;
@@ -48,11 +54,14 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use self::input::EXIT_USAGE;
 use self::output::{complain, complain_of};
 use crate::values::{pem, url};
+
+/// The exit status if there is no answer, so that scripts can tell that from "no". `export` uses 3.
+const EXIT_NO_ANSWER: u8 = 4;
 
 /// A highly available OCI registry.
 #[derive(Debug, Parser)]
@@ -64,6 +73,11 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    Login(login::LoginCommand),
+    Logout(login::Logout),
+    Whoami(login::Whoami),
+    #[command(subcommand)]
+    Registry(login::RegistryCommand),
     Serve(serve::Serve),
     #[command(subcommand)]
     Secret(secret::SecretCommand),
@@ -119,14 +133,30 @@ pub(crate) fn run() -> ExitCode {
         complain(format_args!("{place}: expected the path of a file, but this is the content of one"));
         return ExitCode::from(EXIT_USAGE);
     }
+    let words = match habits::translated(std::env::args_os().collect()) {
+        Ok(words) => words,
+        Err(advice) => {
+            complain(advice);
+            return ExitCode::from(EXIT_USAGE);
+        }
+    };
     let program = help::grouped(Cli::command());
-    let arguments = program.try_get_matches().unwrap_or_else(|error| without_login(error).exit());
+    let arguments = program.try_get_matches_from(words).unwrap_or_else(|error| without_login(error).exit());
     let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
     if let Err(error) = password::complete_login(&arguments) {
         complain_of(&error);
         return ExitCode::from(EXIT_USAGE);
     }
+    if wants_json(&arguments) {
+        output::reserve_for_json();
+    }
+    // Its status 1 is an answer, which a refused login must not give.
+    let is_question = matches!(cli.command, Command::Access(_));
     let done = match cli.command {
+        Command::Login(login) => login.run(),
+        Command::Logout(logout) => logout.run(),
+        Command::Whoami(whoami) => whoami.run(),
+        Command::Registry(registry) => registry.run(),
         Command::Serve(serve) => serve.run(),
         Command::Secret(secret) => secret.run(),
         Command::Ca(ca) => ca.run(),
@@ -162,15 +192,22 @@ pub(crate) fn run() -> ExitCode {
     };
     done.unwrap_or_else(|error| {
         complain_of(&error);
-        ExitCode::FAILURE
+        if is_question || error.is::<api::NoAnswer>() { ExitCode::from(EXIT_NO_ANSWER) } else { ExitCode::FAILURE }
     })
+}
+
+fn wants_json(arguments: &ArgMatches) -> bool {
+    match arguments.subcommand() {
+        Some((_, inner)) => wants_json(inner),
+        None => matches!(arguments.try_get_one::<bool>("json"), Ok(Some(true))),
+    }
 }
 
 /// clap repeats a value that it refuses.
 fn without_login(mut error: clap::Error) -> clap::Error {
-    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg] {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
         if let Some(ContextValue::String(value)) = error.get(kind) {
-            error.insert(kind, ContextValue::String(url::without_login(value)));
+            error.insert(kind, ContextValue::String(crate::escape::line(&url::without_login(value)).into_owned()));
         }
     }
     error

@@ -1,15 +1,15 @@
-//! `flotilla node`: drains, replaces, removes and rebuilds members of the cluster.
+//! `flotilla node`: lists, drains, replaces, removes and rebuilds members of the cluster.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use reqwest::Method;
+use serde::{Deserialize, Serialize};
 
 use super::api::{self, Node};
 use super::data_dir::AtNextStart;
-use super::former;
-use super::output::say;
+use super::output::{Format, say, table};
 use crate::api::nodes::Removed;
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::cluster::recovery::StartRequest;
@@ -24,16 +24,31 @@ const SILENT_MAX: Duration = Duration::from_secs(30);
 /// How long to retry the removal at the end. It is refused, for example, until another node has a vote.
 const REFUSED_MAX: Duration = Duration::from_secs(60);
 
-/// Drain, replace, remove and rebuild members of the cluster
+/// List, drain, replace, remove and rebuild members of the cluster
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum NodeCommand {
+    List(ListNodes),
     Drain(Drain),
     Decommission(Decommission),
     Replace(Replace),
     Remove(Remove),
     Rebuild(Rebuild),
-    #[command(hide = true)]
-    List(former::NodeList),
+}
+
+/// Print the members of the cluster. `flotilla status` also checks their health.
+#[derive(Debug, clap::Args)]
+pub(super) struct ListNodes {
+    #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+/// The part of the state of the cluster that lists its members.
+#[derive(Serialize, Deserialize)]
+struct ListedNodes {
+    nodes: Vec<NodeStatus>,
 }
 
 /// Move a member's blobs and leadership to other nodes.
@@ -91,6 +106,9 @@ pub(super) struct Remove {
     /// Remove it even if blobs may be lost
     #[arg(long)]
     force: bool,
+
+    #[command(flatten)]
+    format: Format,
 
     #[command(flatten)]
     node: Node,
@@ -170,6 +188,30 @@ impl NodeCommand {
             }
         })?;
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl ListNodes {
+    async fn run(self) -> anyhow::Result<()> {
+        self.format.show(&self.node.get("/api/v1/cluster").await?.0, |ListedNodes { nodes }| {
+            let mut table = table(["name", "id", "role", "reachable", "zone", "weight", "url", "state"]);
+            for node in nodes {
+                let role = format!("{:?}", node.role).to_lowercase();
+                let reachable = if node.reachable { "yes" } else { "no" };
+                // All nodes have the same weight today, but scripts count the columns.
+                table.add_row([&*node.name, &node.id, &role, reachable, &node.zone, "1", &node.url, &state(node)]);
+            }
+            table.to_string()
+        })
+    }
+}
+
+fn state(node: &NodeStatus) -> String {
+    match (node.draining, node.blobs, &node.waits_for) {
+        (true, Some(blobs), _) if blobs.is_drained() => "drained".to_owned(),
+        (true, ..) => "draining".to_owned(),
+        (false, _, Some(waits_for)) => format!("no vote: {waits_for}"),
+        (false, ..) => String::new(),
     }
 }
 
@@ -281,7 +323,9 @@ impl Remove {
         let path = path(&self.member, &format!("?force={}", self.force));
         let answer = self.node.send(Method::DELETE, &path, |request| request).await?;
         say(format_args!("removed {}", self.member));
-        if let Removed { may_be_lost: Some(lost) } = answer.json().await? {
+        let removed: Removed = answer.json().await?;
+        self.format.report(&removed)?;
+        if let Some(lost) = removed.may_be_lost {
             say(format_args!("this may have been lost: {lost}"));
         }
         say_outlook(&self.node).await

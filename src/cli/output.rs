@@ -4,8 +4,10 @@ use std::fmt::{self, Display};
 use std::io::{IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use comfy_table::presets;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::Interest;
@@ -13,6 +15,54 @@ use tokio::net::unix::pipe;
 
 use crate::escape;
 use crate::values::url::without_logins;
+
+/// Whether standard output is reserved for JSON.
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Whether the last line of the terminal is a status line, which must be erased before anything is printed.
+static HAS_STATUS_LINE: Mutex<bool> = Mutex::new(false);
+
+/// Returns to the beginning of the line, and erases it.
+const ERASE_LINE: &str = "\r\x1b[K";
+
+/// The output format of a command.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub(super) struct Format {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Format {
+    pub(super) fn is_json(self) -> bool {
+        self.json
+    }
+
+    /// Prints a result as [`say_answer`] does.
+    ///
+    /// # Errors
+    /// It cannot be converted to JSON.
+    pub(super) fn show<T: Serialize + DeserializeOwned>(
+        self,
+        result: &T,
+        text: impl FnOnce(&T) -> String,
+    ) -> anyhow::Result<()> {
+        say_answer(result, self.json, text)
+    }
+
+    /// With `--json`, prints the result of a command that tells people about it while it works.
+    ///
+    /// # Errors
+    /// It cannot be converted to JSON.
+    pub(super) fn report(self, result: &impl Serialize) -> anyhow::Result<()> {
+        if self.json { say_json(result) } else { Ok(()) }
+    }
+}
+
+/// From now on, standard output only gets JSON. All text for people goes to standard error.
+pub(super) fn reserve_for_json() {
+    IS_JSON.store(true, Ordering::Relaxed);
+}
 
 /// Returns `1 manifest` or `2 manifests`.
 pub(super) fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -> String {
@@ -80,17 +130,30 @@ pub(super) fn say_answer<T: Serialize + DeserializeOwned>(
     text: impl FnOnce(&T) -> String,
 ) -> anyhow::Result<()> {
     if as_json {
-        say(serde_json::to_string(answer)?);
-    } else {
-        say_lines(text(escape::fields(answer)?.as_ref().unwrap_or(answer)));
+        return say_json(answer);
     }
+    say_lines(text(escape::fields(answer)?.as_ref().unwrap_or(answer)));
     Ok(())
+}
+
+/// Prints a value as one line of JSON.
+///
+/// # Errors
+/// It cannot be converted to JSON.
+pub(super) fn say_json(value: &impl Serialize) -> anyhow::Result<()> {
+    write_stdout(&escape::line(&serde_json::to_string(value)?));
+    Ok(())
+}
+
+fn write_out(text: &str) {
+    if IS_JSON.load(Ordering::Relaxed) { write_stderr(&escape::lines(text)) } else { write_stdout(text) }
 }
 
 /// A closed pipe is ignored, and the command continues. If the text cannot be written for another reason, such as a full
 /// disk, the process exits, because incomplete output must not look complete.
-fn write_out(text: &str) {
-    if let Err(error) = writeln!(std::io::stdout(), "{text}").and_then(|()| std::io::stdout().flush())
+fn write_stdout(text: &str) {
+    let written = above_status_line(|| writeln!(std::io::stdout(), "{text}").and_then(|()| std::io::stdout().flush()));
+    if let Err(error) = written
         && error.kind() != std::io::ErrorKind::BrokenPipe
     {
         complain(format_args!("cannot write the output: {error}"));
@@ -136,7 +199,35 @@ pub(super) fn complain_of(error: &anyhow::Error) {
 
 /// Prints one line to standard error. The command continues even if that is closed.
 pub(super) fn progress(line: impl Display) {
-    let _ = writeln!(std::io::stderr(), "{}", escape::line(&line.to_string()));
+    write_stderr(&escape::line(&line.to_string()));
+}
+
+fn write_stderr(text: &str) {
+    let _ = above_status_line(|| writeln!(std::io::stderr(), "{text}"));
+}
+
+/// How many columns a status line may have; `None` unless standard error is a terminal that can redraw one.
+pub(super) fn status_line_width() -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(std::io::stderr()).ok()?;
+    // A terminal without a window has no size. The last column would wrap the line.
+    let width = if size.ws_col == 0 { 80 } else { usize::from(size.ws_col) } - 1;
+    std::env::var_os("TERM").is_none_or(|name| name != "dumb").then_some(width)
+}
+
+/// Replaces the status line at the bottom of the terminal. Any other output erases it.
+pub(super) fn show_status_line(line: &str) {
+    let mut is_shown = HAS_STATUS_LINE.lock();
+    let _ = std::io::stderr().write_all(format!("{ERASE_LINE}{}", escape::line(line)).as_bytes());
+    *is_shown = true;
+}
+
+/// Erases the status line, if there is one, and keeps it away during `write`.
+pub(super) fn above_status_line<T>(write: impl FnOnce() -> T) -> T {
+    let mut is_shown = HAS_STATUS_LINE.lock();
+    if std::mem::take(&mut *is_shown) {
+        let _ = write!(std::io::stderr(), "{ERASE_LINE}");
+    }
+    write()
 }
 
 /// Prints a question to standard error, and leaves the cursor after it.

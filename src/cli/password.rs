@@ -20,6 +20,19 @@ pub(super) struct UserOption {
 }
 
 impl UserOption {
+    pub(super) fn new(name: &str, password: &str) -> Self {
+        Self { name: name.to_owned(), password: Arc::new(password.to_owned().into()) }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// `None` until it is typed.
+    pub(super) fn password(&self) -> Option<&str> {
+        self.password.get().map(String::as_str)
+    }
+
     /// `NAME:PASSWORD`
     pub(super) fn credentials(&self) -> String {
         format!("{}:{}", self.name, self.password.get().map_or("", String::as_str))
@@ -29,7 +42,7 @@ impl UserOption {
 impl From<&str> for UserOption {
     fn from(text: &str) -> Self {
         match password::login(text).and_then(|login| login.split_once(':')) {
-            Some((name, password)) => Self { name: name.to_owned(), password: Arc::new(password.to_owned().into()) },
+            Some((name, password)) => Self::new(name, password),
             None => Self { name: text::bare(text).to_owned(), password: Arc::default() },
         }
     }

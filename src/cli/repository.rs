@@ -10,10 +10,10 @@ use reqwest::Method;
 
 use super::api::{self, Query};
 use super::documents::texts;
+use super::input;
 use super::output::{complain, prompt, table};
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 use crate::documents::signer::Signer;
-use crate::values::name;
 
 /// List repositories with their sizes, and delete them
 #[derive(Debug, clap::Subcommand)]
@@ -40,7 +40,7 @@ pub(super) struct List {
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
     /// The repository
-    #[arg(value_parser = name::repository)]
+    #[arg(value_parser = input::repository)]
     repository: RepositoryName,
 
     /// Do not ask for confirmation

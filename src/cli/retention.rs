@@ -1,28 +1,44 @@
 //! `flotilla retention`: which tags the rules delete.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 
-use super::api::{self, Query};
-use super::output::{counted, table};
+use super::api::{self, Node, Query};
+use super::output::{complain, counted, table};
 use crate::api::retention::{RetentionPlan, RetentionReport};
+use crate::documents::{files, parse_stored};
+use crate::values::text;
+
+const PLAN: &str = "/api/v1/retention/plan";
 
 /// Show which tags the retention rules would delete, or delete them now
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Retention {
-    /// Print the tags that no rule keeps
-    Plan(Query),
+    Plan(Plan),
     /// Delete now the tags that no rule keeps, instead of waiting for the next scheduled run
     Run(Query),
+}
+
+/// Print the tags that no rule keeps, and when their deletion begins
+#[derive(Debug, clap::Args)]
+pub(super) struct Plan {
+    /// Try the rules in this file or directory (- for standard input) instead of those in force. Nothing is applied
+    #[arg(short, long, value_name = "PATH")]
+    file: Option<PathBuf>,
+
+    #[command(flatten)]
+    query: Query,
 }
 
 impl Retention {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::Plan(query) => query.print(Method::GET, "/api/v1/retention/plan", plan).await.map(drop),
+                Self::Plan(plan) => plan.run().await,
                 Self::Run(query) => {
                     let text = |report: &RetentionReport| format!("Deleted {}.", counted(report.deleted, "tag"));
                     query.print(Method::POST, "/api/v1/retention/run", text).await.map(drop)
@@ -30,6 +46,41 @@ impl Retention {
             }
         })?;
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Plan {
+    async fn run(self) -> anyhow::Result<()> {
+        let Some(file) = self.file else { return self.query.print(Method::GET, PLAN, plan).await.map(drop) };
+        let documents = match file.as_os_str() == "-" {
+            true => parse_stored(&text::read_stdin()?).context("standard input")?,
+            false => files::read(&file)?,
+        };
+        let rules = documents.into_iter().find(|document| document.name.kind() == "retention");
+        let rules = rules.with_context(|| format!("{} has no document with `kind: retention`", file.display()))?;
+        rules.flaw.iter().for_each(|flaw| complain(format_args!("warning: {flaw}")));
+        let fill = |request: reqwest::RequestBuilder| request.body(rules.text).timeout(api::PATIENCE);
+        let response = self.query.node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
+        ensure!(
+            response.status() != StatusCode::NOT_FOUND,
+            "this node runs an earlier release, which cannot try rules: apply them, and read the plan within an hour"
+        );
+        self.query.show(&api::accepted(response).await?.json().await?, |found: &RetentionPlan| {
+            let start = if found.total > 0 { " Deletion begins an hour after you apply these rules." } else { "" };
+            format!("{}{start}", tags(found))
+        })
+    }
+}
+
+/// Says what rules that were just applied will delete.
+pub(super) async fn warn_of_deletions(node: &Node) {
+    match node.get::<RetentionPlan>(PLAN).await {
+        Ok((RetentionPlan { total: 0, .. }, _)) => {}
+        Ok((RetentionPlan { total, .. }, _)) => complain(format_args!(
+            "warning: in an hour, these rules delete {}; `flotilla retention plan` lists them",
+            counted(total, "tag")
+        )),
+        Err(_) => complain("note: `flotilla retention plan` lists the tags that these rules delete in an hour"),
     }
 }
 
@@ -56,5 +107,6 @@ fn tags(plan: &RetentionPlan) -> String {
     }
     let more = if plan.total > plan.tags.len() as u64 { "\n… and more" } else { "" };
     let (tags, size) = (counted(plan.total, "tag"), ByteSize(plan.frees_bytes));
-    format!("{}{more}\n{tags} would be deleted. That frees up to {size}.", table.trim_fmt())
+    let start = plan.deletes_from.as_ref().map_or_else(String::new, |time| format!(" Deletion begins at {time}."));
+    format!("{}{more}\n{tags} would be deleted. That frees up to {size}.{start}", table.trim_fmt())
 }

@@ -124,13 +124,15 @@ fn render(status: &ClusterStatus) -> String {
     let heads = ["name", "id", "role", "zone", "url", "version", "lag", "blob files", "missing", "secret", "state"];
     let mut table = table(heads);
     table.add_rows(status.nodes.iter().map(row));
+    let empty = "The registry is empty. If you expected images, check `data_dir` on the node that had them.\n";
     format!(
-        "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}{}{}",
+        "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}{}{}{}",
         status.cluster_id,
         status.term,
         status.commit_index,
         table.trim_fmt(),
         tasks(&status.tasks),
+        if status.is_empty { empty } else { "" },
         status.sentence(),
         status.problems.iter().map(problem).collect::<String>()
     )
@@ -146,7 +148,7 @@ fn row(node: &NodeStatus) -> [String; 11] {
         node.url.clone(),
         node.version.clone().unwrap_or("?".to_owned()),
         number(node.lag),
-        number(node.blobs.map(|blobs| blobs.held)),
+        number(node.blobs.map(|blobs| blobs.held.saturating_add(blobs.surplus))),
         number(node.blobs.map(|blobs| blobs.missing)),
         node.secret.clone().unwrap_or("?".to_owned()),
         state(node),

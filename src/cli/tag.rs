@@ -8,10 +8,11 @@ use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use reqwest::{Method, RequestBuilder};
 use serde::Deserialize;
+use serde_json::json;
 
 use super::api::{self, Node, Query};
 use super::input;
-use super::output::{say, table};
+use super::output::{Format, say, table};
 use crate::api::tags::{Rollback as RollbackTo, RolledBack, TagHistory};
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
 use crate::values::name;
@@ -30,8 +31,11 @@ pub(super) enum TagCommand {
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
     /// The repository
-    #[arg(value_parser = name::repository)]
+    #[arg(value_parser = input::repository)]
     repository: RepositoryName,
+
+    #[command(flatten)]
+    format: Format,
 
     #[command(flatten)]
     node: Node,
@@ -64,6 +68,9 @@ pub(super) struct Rollback {
     if_match: Option<Digest>,
 
     #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
     node: Node,
 }
 
@@ -75,6 +82,9 @@ pub(super) struct Move {
     changes: Vec<Change>,
 
     #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
     node: Node,
 }
 
@@ -84,6 +94,9 @@ pub(super) struct DeleteTags {
     /// The tags
     #[arg(value_name = "REPOSITORY:TAG", required = true)]
     tags: Vec<TagName>,
+
+    #[command(flatten)]
+    format: Format,
 
     #[command(flatten)]
     node: Node,
@@ -107,7 +120,7 @@ impl FromStr for TagName {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (repository, tag) = text.rsplit_once(':').ok_or("must have the form repository:tag")?;
-        let repository = name::repository(repository).map_err(|error| format!("repository: {error}"))?;
+        let repository = input::repository(repository).map_err(|error| format!("repository: {error}"))?;
         Ok(Self { repository, tag: tag.parse().map_err(|error| format!("tag: {error}"))? })
     }
 }
@@ -126,7 +139,7 @@ impl FromStr for Change {
         let (name, digest) = text.split_once('=').ok_or("must have the form repository:tag=digest")?;
         let digest = match digest {
             "-" => None,
-            digest => Some(digest.parse().map_err(|error| format!("digest: {error}"))?),
+            digest => Some(input::digest(digest).map_err(|error| format!("digest: {error}"))?),
         };
         Ok(Self { name: name.parse()?, digest })
     }
@@ -145,9 +158,9 @@ impl TagCommand {
                 Self::History(history) => history.run().await,
                 Self::Rollback(rollback) => rollback.run().await,
                 Self::Move(change) => change.run().await,
-                Self::Delete(DeleteTags { tags, node }) => {
+                Self::Delete(DeleteTags { tags, format, node }) => {
                     let changes = tags.into_iter().map(|name| Change { name, digest: None }).collect();
-                    Move { changes, node }.run().await
+                    Move { changes, format, node }.run().await
                 }
             }
         })?;
@@ -158,13 +171,18 @@ impl TagCommand {
 impl List {
     async fn run(self) -> anyhow::Result<()> {
         let mut next = Some(format!("/v2/{}/tags/list?stored=true", self.repository));
+        let mut tags = Vec::new();
         while let Some(path) = next {
             let (page, after): (TagPage, _) =
                 self.node.get(&path).await.map_err(|error| with_advice(error, &self.repository))?;
-            page.tags.into_iter().for_each(say);
+            if self.format.is_json() {
+                tags.extend(page.tags);
+            } else {
+                page.tags.into_iter().for_each(say);
+            }
             next = after;
         }
-        Ok(())
+        self.format.report(&json!({ "repository": self.repository, "tags": tags }))
     }
 }
 
@@ -206,9 +224,9 @@ impl Rollback {
                 None => request,
             }
         };
-        let RolledBack { revision, digest } = self.node.send(Method::POST, &path, fill).await?.json().await?;
-        say(format_args!("{} now points at {digest} (revision {revision})", self.tag));
-        Ok(())
+        self.format.show(&self.node.send(Method::POST, &path, fill).await?.json().await?, |done: &RolledBack| {
+            format!("{} now points at {} (revision {})", self.tag, done.digest, done.revision)
+        })
     }
 }
 
@@ -223,14 +241,13 @@ impl Move {
         let body = Transaction { changes: self.changes.iter().map(change).collect() };
         let answer = self.node.send(Method::POST, "/api/v1/transactions", |request| request.json(&body)).await;
         let answer = answer.map_err(|error| self.explained(&error.to_string()).map_or(error, anyhow::Error::msg))?;
-        let TagsChanged { revision } = answer.json().await?;
-        for Change { name, digest } in &self.changes {
-            match digest {
-                Some(digest) => say(format_args!("{name} now points at {digest} (revision {revision})")),
-                None => say(format_args!("{name} was deleted (revision {revision})")),
-            }
-        }
-        Ok(())
+        self.format.show(&answer.json().await?, |TagsChanged { revision }| {
+            let line = |Change { name, digest }: &Change| match digest {
+                Some(digest) => format!("{name} now points at {digest} (revision {revision})"),
+                None => format!("{name} was deleted (revision {revision})"),
+            };
+            Vec::from_iter(self.changes.iter().map(line)).join("\n")
+        })
     }
 
     /// Names the tag in a refusal that only has its position.

@@ -9,7 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 
 use super::api::{self, Failure, Node};
-use super::output::{complain, output_closed, say};
+use super::output::{complain, output_closed, say_json};
 use crate::feed::event::Event;
 
 /// A node sends something at least every 15 seconds. After this time without data, the connection is considered lost.
@@ -31,6 +31,10 @@ pub(super) struct Watch {
     /// Only include repositories that match this glob, such as team/**
     #[arg(long, value_name = "GLOB")]
     repository: Option<String>,
+
+    /// Print JSON, as without this option
+    #[arg(id = "json", long = "json")]
+    _json: bool,
 
     #[command(flatten)]
     node: Node,
@@ -105,7 +109,7 @@ impl Watch {
         };
         let data = serde_json::from_str(data)
             .context("cannot parse an event: is the node running a different version of Flotilla?")?;
-        say(serde_json::to_string(&Event { id: id.to_owned(), event: event.to_owned(), data })?);
+        say_json(&Event { id: id.to_owned(), event: event.to_owned(), data })?;
         self.since = Some(id.to_owned());
         Ok(())
     }

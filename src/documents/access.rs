@@ -153,6 +153,16 @@ impl AccessRules {
         Some(format!("{} may {may} {}", first_few(&who), first_few(&repositories)).trim_end().to_owned())
     }
 
+    /// What the rules allow one of these subjects, as permissions with the pattern that each is for, if any.
+    pub(crate) fn granted(&self, subjects: &[String]) -> BTreeSet<(Permission, Option<&str>)> {
+        let mut granted = BTreeSet::new();
+        for rule in self.0.iter().filter(|rule| subjects.iter().any(|subject| rule.who.contains(subject))) {
+            granted.extend(rule.repositories.iter().map(|glob| (rule.may, Some(glob.as_str()))));
+            granted.extend(rule.repositories.is_empty().then_some((rule.may, None)));
+        }
+        granted
+    }
+
     /// The number of the first rule that gives one of these subjects a permission. Without a repository, the rule may
     /// be for any.
     pub(crate) fn allowing(

@@ -18,6 +18,9 @@ const GROUPS_MAX: usize = 100;
 /// The maximum number of tokens of a robot: an old and a new one, for rotation.
 pub(crate) const TOKENS_MAX: usize = 2;
 
+/// The highest cost of a bcrypt hash. Verifying one takes about a second, during which other logins wait.
+const BCRYPT_COST_MAX: u32 = 14;
+
 /// A person who logs in with a password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -31,8 +34,9 @@ pub(crate) struct User {
     #[serde(default, deserialize_with = "or_empty")]
     #[cfg_attr(test, schema(value_type = Vec<stand_ins::Name>))]
     pub(crate) groups: Vec<String>,
-    /// The argon2id hash of the password, in PHC format. `flotilla user password` sets it.
-    #[cfg_attr(test, schema(pattern = r"^\$argon2id\$"))]
+    /// The argon2id hash of the password, in PHC format. `flotilla user password` sets it. Imported users have a
+    /// bcrypt hash.
+    #[cfg_attr(test, schema(pattern = r"^\$(argon2id|2[aby])\$"))]
     pub(crate) password: String,
 }
 
@@ -78,6 +82,14 @@ impl User {
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
         let user: Self = yaml(text)?;
         check(&user.name, &user.groups)?;
+        if user.has_bcrypt_hash() {
+            return match user.password.parse::<bcrypt::HashParts>().map(|hash| hash.get_cost()) {
+                Ok(4..=BCRYPT_COST_MAX) => Ok(user),
+                _ => Err(InvalidDocument(format!(
+                    "password: expected a whole bcrypt hash with a cost of 4 to {BCRYPT_COST_MAX}"
+                ))),
+            };
+        }
         match PasswordHash::new(&user.password) {
             Ok(hash) if hash.algorithm == argon2::ARGON2ID_IDENT => Ok(user),
             _ => Err(InvalidDocument(
@@ -85,6 +97,30 @@ impl User {
             )),
         }
     }
+
+    /// Whether the password comes from an htpasswd file.
+    pub(crate) fn has_bcrypt_hash(&self) -> bool {
+        is_bcrypt(&self.password)
+    }
+
+    /// The text of a user's document with another hash. Its comments are kept if possible.
+    ///
+    /// # Errors
+    /// The text is invalid.
+    pub(crate) fn with_password(text: &str, hash: String) -> anyhow::Result<String> {
+        let user = Self::parse(text)?;
+        let replaced = text.replace(&user.password, &hash);
+        let wanted = Self { password: hash, ..user };
+        if Self::parse(&replaced).is_ok_and(|user| user == wanted) {
+            return Ok(replaced);
+        }
+        Ok(serde_saphyr::to_string(&wanted)?)
+    }
+}
+
+/// Whether the hash of a password is one of bcrypt.
+pub(crate) fn is_bcrypt(hash: &str) -> bool {
+    ["$2a$", "$2b$", "$2y$"].iter().any(|prefix| hash.starts_with(prefix))
 }
 
 impl Robot {
@@ -179,6 +215,25 @@ mod tests {
         assert!(refusal(User::parse(&text.replace(HASH, "secret"))).contains("argon2id hash"));
         assert!(refusal(User::parse(&text.replace("alice", "corp/alice"))).starts_with("name:"));
         assert!(refusal(User::parse(&text.replace("payments", "Pay"))).starts_with("groups[0]:"));
+    }
+
+    #[test]
+    fn a_bcrypt_hash_must_be_whole_and_affordable() {
+        let user = |cost: &str, rest: &str| User::parse(&format!("kind: user\nname: a\npassword: $2y${cost}${rest}"));
+        let rest = "LhayLxezLhK1LhWvKxCyLOj0j1u.Kj0jZ0pEmm134uzrQlFvQJLF6";
+        assert!(user("05", rest).is_ok_and(|user| user.has_bcrypt_hash()));
+        assert!(refusal(user("17", rest)).contains("cost of 4 to 14") && user("05", &rest[1..]).is_err());
+    }
+
+    #[test]
+    fn a_new_password_changes_nothing_else() {
+        let (text, new) =
+            (format!("# on call\nkind: user\nname: a\ngroups: [b]\npassword: '{HASH}'\n"), HASH.replace("Mk", "Mg"));
+        assert_eq!(User::with_password(&text, new.clone()).unwrap(), text.replace(HASH, &new));
+        // Between braces, the commas of the new hash need quotes.
+        let flow = "{kind: user, name: a, password: $2y$05$LhayLxezLhK1LhWvKxCyLOj0j1u.Kj0jZ0pEmm134uzrQlFvQJLF6}";
+        let changed = User::parse(&User::with_password(flow, new.clone()).unwrap()).unwrap();
+        assert_eq!(changed, User::new("a".into(), Vec::new(), new));
     }
 
     #[test]

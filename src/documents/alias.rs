@@ -5,6 +5,7 @@ use serde::Deserialize;
 
 #[cfg(test)]
 use super::stand_ins;
+use crate::values::name::check_no_scheme;
 use crate::values::registry_host;
 
 /// Maps images of another registry to repositories of this one.
@@ -23,6 +24,7 @@ pub(crate) struct Alias {
 /// Checks that an alias can match an image and a repository.
 pub(super) fn check_alias(alias: &Alias) -> Result<(), String> {
     for (field, text) in [("images", &alias.images), ("repositories", &alias.repositories)] {
+        check_no_scheme(text).map_err(|reason| format!("{field}: {reason}"))?;
         let path = text.strip_suffix("/**").filter(|path| !path.contains(['*', '?', '[', '{']));
         path.ok_or_else(|| format!("{field}: {text:?} must be a plain path followed by /**"))?;
     }

@@ -8,8 +8,8 @@ use anyhow::{Context as _, bail, ensure};
 use super::{CHANGE_MAX, Document, parse_stored};
 use crate::values::text;
 
-/// Reads the documents in a file, or in the files of a directory that end with `.yaml`, `.yml` or `.json`. Hidden files
-/// belong to other programs, unless they contain valid documents. Flaws name their file.
+/// Reads the documents in a file, or in the files of a directory that end with `.yaml`, `.yml` or `.json`, in any
+/// case. Hidden files belong to other programs, unless they contain valid documents. Flaws name their file.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
     let (mut documents, mut places) = (Vec::new(), BTreeMap::new());
     for file in list(path)? {
@@ -32,7 +32,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
     let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
     ensure!(
         bytes <= CHANGE_MAX,
-        "{} contains more than {CHANGE_MAX} bytes: apply the files one by one",
+        "{} contains more than {CHANGE_MAX} bytes: apply the documents in several parts",
         path.display()
     );
     Ok(documents)
@@ -46,7 +46,8 @@ fn list(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries: std::io::Result<Vec<_>> = path.read_dir().and_then(Iterator::collect);
     let paths = entries.with_context(name)?.into_iter().map(|entry| entry.path());
     let is_document = |path: &PathBuf| {
-        path.extension().is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|known| extension == *known))
+        path.extension()
+            .is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known)))
     };
     let mut files: Vec<_> = paths.filter(is_document).collect();
     files.sort();

@@ -5,7 +5,7 @@ use std::fmt;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 
-use crate::values::name::looks_like_host;
+use crate::values::name::{check_no_scheme, looks_like_host};
 use crate::values::registry_host::{self, DOCKER_HUB};
 
 /// The maximum length of a reference, in bytes. This is enough for a host and the longest name, tag and digest.
@@ -63,12 +63,10 @@ impl ImageReference {
         if text == AUTO {
             return Err(invalid("another webhook, such as Istio's, should have replaced it with an image"));
         }
-        if let Some(scheme) = SCHEMES.iter().find(|scheme| text.starts_with(**scheme)) {
-            return Err(invalid(format_args!("leave out {scheme}")));
-        }
         if text.len() > LENGTH_MAX {
             return Err(invalid(format_args!("it is longer than {LENGTH_MAX} bytes")));
         }
+        check_no_scheme(text).map_err(invalid)?;
         if text.len() == IDENTIFIER_CHARS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
             return Err(invalid("64 hexadecimal digits are an id, not a name"));
         }

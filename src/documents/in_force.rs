@@ -5,6 +5,7 @@
 //! | Kind | While it is unreadable |
 //! |---|---|
 //! | access, user, robot, issuer, signer | It grants nothing |
+//! | revocations | All personal tokens and sessions are refused |
 //! | policy | It objects to every image in its namespaces |
 //! | retention, settings, block | What depends on it fails with [`DocumentError::Unreadable`] |
 //!
@@ -24,6 +25,7 @@ use super::issuer::Issuer;
 use super::policy::Policy;
 use super::references::{Defined, References};
 use super::retention::RetentionRules;
+use super::revocations::Revocations;
 use super::settings::Settings;
 use super::signer::Signer;
 use super::upstreams::{self, Named, Upstream};
@@ -45,6 +47,7 @@ struct Kinds {
     users: OfKind<User>,
     robots: OfKind<Robot>,
     issuers: OfKind<Issuer>,
+    revocations: OfKind<Revocations>,
     blocks: OfKind<Block>,
     signers: OfKind<Signer>,
     default_settings: Arc<Settings>,
@@ -150,6 +153,12 @@ impl InForce {
         self.0.issuers.readable(registry)
     }
 
+    /// `None` if the document is unreadable.
+    pub(crate) fn revocations(&self, registry: &Registry) -> Result<Option<Arc<Revocations>>, StorageError> {
+        let stored = self.0.revocations.at(registry, NOW)?;
+        Ok(stored.first().map_or_else(|| Some(Arc::default()), |stored| stored.parsed.clone().ok()))
+    }
+
     /// What is wrong with each document that this release cannot read, or would refuse as new text.
     pub(crate) fn flaws(&self, registry: &Registry) -> Result<Vec<(DocumentName, String)>, StorageError> {
         let reviews = self.reviews(registry)?;
@@ -179,6 +188,7 @@ impl InForce {
             users,
             robots,
             issuers,
+            revocations,
             blocks,
             signers,
             default_settings: _,
@@ -192,6 +202,7 @@ impl InForce {
             users.reviews(registry)?,
             robots.reviews(registry)?,
             issuers.reviews(registry)?,
+            revocations.reviews(registry)?,
             blocks.reviews(registry)?,
             signers.reviews(registry)?,
         ];
@@ -275,6 +286,7 @@ kinds! {
     "user": User = |text, _| User::parse(text);
     "robot": Robot = |text, _| Robot::parse(text);
     "issuer": Issuer = |text, _| Issuer::parse(text);
+    "revocations": Revocations = |text, _| Revocations::parse(text);
     "block": Block = |text, _| Block::parse(text);
     "signer": Signer = |text, _| Signer::parse(text);
 }

@@ -1,6 +1,8 @@
-//! The documents `issuer/NAME`: whose OpenID Connect tokens are accepted as passwords, and what their claims mean here.
+//! The documents `issuer/NAME`: whose OpenID Connect tokens are accepted as passwords, where people log in with a browser,
+//! and what their claims mean here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use flotilla_raft::rules::GlobMatcher;
 use reqwest::Url;
@@ -13,6 +15,7 @@ use super::stand_ins;
 use super::{InvalidDocument, authorities, yaml};
 use crate::values::patterns::compile_pattern;
 use crate::values::syntax::or_empty;
+use crate::values::{duration, url};
 
 /// The maximum number of groups, and of conditions for one of them.
 const LIST_MAX: usize = 100;
@@ -20,7 +23,13 @@ const LIST_MAX: usize = 100;
 /// The longest name that a claim can give a client, in bytes.
 const NAME_MAX: usize = 256;
 
-/// An OpenID Connect (OIDC) issuer whose ID tokens are accepted as passwords.
+/// The longest that a personal token lasts. Its groups cannot follow those at the issuer.
+pub(crate) const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// The claims by which issuers say that an e-mail address is verified. The second is that of Entra ID.
+const EMAIL_VERIFIED: [&str; 2] = ["email_verified", "xms_edov"];
+
+/// An OpenID Connect (OIDC) issuer whose ID tokens are accepted as passwords, and that may offer single sign-on.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -33,17 +42,48 @@ pub(super) struct Written {
     name: String,
     /// Its URL, as in the claim `iss` of its tokens. It must use HTTPS, unless it is on the same machine.
     url: String,
-    /// What tokens must have in the claim `aud`, such as the name of this registry.
+    /// What tokens must have in the claim `aud`, such as the name of this registry. With `login`, this is the client ID.
     audience: String,
     /// The CA certificate of its server in PEM format, if that is not publicly trusted.
     ca: Option<String>,
-    /// The claim that names the client. With `email`, tokens are refused unless `email_verified` is true.
+    /// The claim that names the client. With `email`, tokens are refused unless `email_verified` or
+    /// `xms_edov` is true.
     #[serde(default = "subject")]
     #[cfg_attr(test, schema(default = subject))]
     username: String,
     /// The groups that clients belong to, depending on their claims.
     #[serde(default, deserialize_with = "or_empty")]
     groups: Vec<WrittenGroup>,
+    /// Lets people log in with a browser. Write `{}` for a public client with the defaults.
+    login: Option<WrittenLogin>,
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct WrittenLogin {
+    /// The URL under which browsers reach this registry; default: `advertise_url` of each node. The redirect URI is this,
+    /// `/login/callback/` and the name of the issuer.
+    registry_url: Option<String>,
+    /// The name of the file with the client secret, in the directory `issuers` of `secrets_dir` on each node. A public
+    /// client has none.
+    secret: Option<String>,
+    /// The scopes to ask for. `openid` is always added.
+    #[serde(default = "usual_scopes")]
+    #[cfg_attr(test, schema(default = usual_scopes))]
+    scopes: Vec<String>,
+    /// How long personal tokens last, at most 30 days.
+    #[serde(default = "week")]
+    #[cfg_attr(test, schema(value_type = stand_ins::DurationText, default = week))]
+    token_lifetime: String,
+}
+
+fn usual_scopes() -> Vec<String> {
+    vec!["profile".to_owned(), "email".to_owned()]
+}
+
+fn week() -> String {
+    "7d".to_owned()
 }
 
 fn subject() -> String {
@@ -58,7 +98,7 @@ struct WrittenGroup {
     #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     name: String,
     /// Claims, each with a pattern that it must match. All of them must match. If a claim is a list, one matching
-    /// element is enough.
+    /// element is enough. Dots lead into nested claims, as in `realm_access.roles`.
     claims: BTreeMap<String, String>,
 }
 
@@ -76,6 +116,20 @@ pub(crate) struct Issuer {
     username: String,
     /// Groups, with the patterns that some claims must match.
     groups: Vec<(String, Vec<(String, GlobMatcher)>)>,
+    /// `None` if people cannot log in with a browser.
+    pub(crate) login: Option<BrowserLogin>,
+}
+
+/// How people log in at an issuer.
+#[derive(Debug)]
+pub(crate) struct BrowserLogin {
+    /// The scheme, host and port that browsers use for this registry.
+    pub(crate) registry_url: Option<String>,
+    /// The name of the file with the client secret.
+    pub(crate) secret: Option<String>,
+    /// Begins with `openid`.
+    pub(crate) scopes: Vec<String>,
+    pub(crate) token_lifetime: Duration,
 }
 
 impl Issuer {
@@ -84,7 +138,7 @@ impl Issuer {
     /// # Errors
     /// It is invalid. The message contains the field.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
-        let Written { name, url, audience, ca, username, groups, .. } = yaml(text)?;
+        let Written { name, url, audience, ca, username, groups, login, .. } = yaml(text)?;
         if !is_name(&name) {
             return Err(InvalidDocument("name: expected lower-case letters, digits, '-' and '.'".to_owned()));
         }
@@ -103,7 +157,9 @@ impl Issuer {
         let groups = groups.into_iter().enumerate().map(|(number, group)| {
             group.compiled().map_err(|reason| InvalidDocument(format!("groups[{number}].{reason}")))
         });
-        Ok(Self { groups: groups.collect::<Result<_, _>>()?, name, url, audience, ca, username })
+        let login = login.map(WrittenLogin::checked).transpose();
+        let login = login.map_err(|reason| InvalidDocument(format!("login.{reason}")))?;
+        Ok(Self { groups: groups.collect::<Result<_, _>>()?, name, url, audience, ca, username, login })
     }
 
     /// The full name of a client with these claims, such as `user:corp/alice`.
@@ -111,11 +167,12 @@ impl Issuer {
     /// # Errors
     /// The claim that names it is missing or is no name.
     pub(crate) fn user(&self, claims: &Map<String, Value>) -> Result<String, String> {
-        let name = claims.get(&self.username).and_then(Value::as_str).unwrap_or_default();
+        let name = claim(claims, &self.username).and_then(Value::as_str).unwrap_or_default();
         // At some issuers, people can enter any address.
-        let is_verified = || claims.get("email_verified").is_some_and(|it| *it == true || *it == "true");
-        if self.username == "email" && !is_verified() {
-            return Err("its e-mail address has not been verified".to_owned());
+        if self.username == "email" && !name.is_empty() && !is_email_verified(claims) {
+            return Err(
+                "its e-mail address has not been verified (neither `email_verified` nor `xms_edov` is true)".to_owned()
+            );
         }
         match is_username(name) {
             true => Ok(format!("user:{}/{name}", self.name)),
@@ -134,7 +191,7 @@ impl Issuer {
 
     /// The groups of a client with these claims.
     pub(crate) fn groups(&self, claims: &Map<String, Value>) -> Vec<String> {
-        let matches = |(claim, pattern): &(String, GlobMatcher)| match claims.get(claim) {
+        let matches = |(path, pattern): &(String, GlobMatcher)| match claim(claims, path) {
             Some(Value::String(text)) => pattern.is_match(text),
             Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).any(|text| pattern.is_match(text)),
             Some(value @ (Value::Bool(_) | Value::Number(_))) => pattern.is_match(value.to_string()),
@@ -142,6 +199,31 @@ impl Issuer {
         };
         let groups = self.groups.iter().filter(|(_, conditions)| conditions.iter().all(matches));
         groups.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The groups of this issuer that are wanted, each once.
+    pub(crate) fn groups_among(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+        let wanted: BTreeSet<&String> = self.group_names().filter(|name| is_wanted(name)).collect();
+        wanted.into_iter().cloned().collect()
+    }
+
+    /// Whether some claims that decide about the name or the groups are not among these.
+    pub(crate) fn misses_claims(&self, claims: &Map<String, Value>) -> bool {
+        let is_unverified = self.username == "email" && !is_email_verified(claims);
+        is_unverified || self.group_claims().chain([&self.username]).any(|path| claim(claims, path).is_none())
+    }
+
+    /// Whether a token says that a claim for groups was left out. Entra ID does that for more than 200 groups.
+    pub(crate) fn lacks_groups(&self, claims: &Map<String, Value>) -> bool {
+        let is_elsewhere = |path: &String| {
+            claims.get("_claim_names").is_some_and(|names| names.get(path).is_some())
+                || (path == "groups" && claims.contains_key("hasgroups"))
+        };
+        self.group_claims().any(|path| claim(claims, path).is_none() && is_elsewhere(path))
+    }
+
+    fn group_claims(&self) -> impl Iterator<Item = &String> {
+        self.groups.iter().flat_map(|(_, conditions)| conditions).map(|(path, _)| path)
     }
 
     /// What this document says about the clients in these groups. While it stays the same, so do their names and groups.
@@ -152,6 +234,51 @@ impl Issuer {
         });
         json!([self.url, self.audience, self.username, groups.collect::<Vec<_>>()]).to_string()
     }
+}
+
+/// The claim with this name, or else the nested one with this path. The names on a path may contain dots themselves.
+fn claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
+    let nested = |(dot, _): (usize, &str)| claim(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..]);
+    claims.get(path).or_else(|| path.match_indices('.').find_map(nested))
+}
+
+fn is_email_verified(claims: &Map<String, Value>) -> bool {
+    EMAIL_VERIFIED.iter().filter_map(|name| claims.get(*name)).any(|it| *it == true || *it == "true" || *it == "1")
+}
+
+impl WrittenLogin {
+    fn checked(self) -> Result<BrowserLogin, String> {
+        let Self { registry_url, secret, scopes, token_lifetime } = self;
+        let registry_url = registry_url.as_deref().map(url::server).transpose();
+        let registry_url = registry_url.map_err(|reason| format!("registry_url: {reason}"))?;
+        if registry_url.as_ref().is_some_and(|url| !is_safe(url.as_str())) {
+            return Err("registry_url: must use https://, or others could read the codes of logins".to_owned());
+        }
+        if secret.as_deref().is_some_and(|name| !is_file_name(name)) {
+            return Err("secret: expected the name of a file in `secrets_dir`/issuers, such as corp-client, and \
+                        neither a path nor the secret itself"
+                .to_owned());
+        }
+        let mut all_scopes = vec!["openid".to_owned()];
+        let further = scopes.iter().flat_map(|scope| scope.split_whitespace()).filter(|scope| *scope != "openid");
+        all_scopes.extend(further.map(str::to_owned));
+        if all_scopes.len() > LIST_MAX {
+            return Err(format!("scopes: at most {LIST_MAX} are allowed"));
+        }
+        let lifetime = duration::check(&token_lifetime).and_then(|()| duration::parse(&token_lifetime));
+        let token_lifetime = lifetime.map_err(|reason| format!("token_lifetime: {reason}"))?;
+        if !(Duration::from_secs(1)..=TOKEN_LIFETIME_MAX).contains(&token_lifetime) {
+            return Err("token_lifetime: must be between 1s and 30d, because a token keeps its groups".to_owned());
+        }
+        let registry_url = registry_url.map(|url| url.origin().ascii_serialization());
+        Ok(BrowserLogin { registry_url, secret, scopes: all_scopes, token_lifetime })
+    }
+}
+
+/// Whether this can be a key in a Secret of Kubernetes. None leads out of its directory.
+fn is_file_name(name: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    (1..=253).contains(&name.len()) && !name.starts_with('.') && name.chars().all(is_allowed)
 }
 
 impl WrittenGroup {
@@ -243,6 +370,31 @@ groups:
         assert_eq!(user(json!({"email": "alice@example.com", "email_verified": true})), alice);
         assert_eq!(user(json!({"email": "alice@example.com", "email_verified": false})), None);
         assert_eq!(user(json!({"email": "alice@example.com"})), None);
+        assert_eq!(user(json!({"email": "alice@example.com", "xms_edov": true})), alice);
+        assert_eq!(user(json!({"email": "alice@example.com", "xms_edov": false})), None);
+    }
+
+    #[test]
+    fn claims_are_found_wherever_the_usual_providers_put_them() {
+        for (path, claims) in [
+            ("realm_access.roles", json!({"realm_access": {"roles": ["dev"]}})),
+            (
+                "resource_access.registry.example.roles",
+                json!({"resource_access": {"registry.example": {"roles": ["dev"]}}}),
+            ),
+            ("'https://example.com/roles'", json!({"https://example.com/roles": ["dev"]})),
+        ] {
+            let issuer = Issuer::parse(&GITHUB.replace("teams", path)).expect("valid");
+            assert_eq!(issuer.groups(claims.as_object().expect("an object")), ["staff"], "{path}");
+        }
+    }
+
+    #[test]
+    fn groups_that_an_issuer_left_out_are_noticed() {
+        let issuer = Issuer::parse(&GITHUB.replace("teams", "groups")).expect("valid");
+        let lacks = |claims: Value| issuer.lacks_groups(claims.as_object().expect("an object"));
+        assert!(lacks(json!({"_claim_names": {"groups": "src1"}})) && lacks(json!({"hasgroups": true})));
+        assert!(!lacks(json!({"_claim_names": {"address": "src1"}})) && !lacks(json!({"groups": []})));
     }
 
     #[test]
@@ -255,6 +407,11 @@ groups:
             ("{repository: acme/payments, ref: 'refs/heads/**'}", "{}", "groups[0].claims: name 1 to"),
             ("refs/heads/**", "refs/heads**", "groups[0].claims.ref: ** must be"),
             ("payments-ci", "Payments", "groups[0].name: "),
+            ("groups:", "login: {secret: ../cluster.secret}\ngroups:", "login.secret: "),
+            ("groups:", "login: {secret: /etc/passwd}\ngroups:", "login.secret: "),
+            ("groups:", "login: {token_lifetime: 31d}\ngroups:", "login.token_lifetime: "),
+            ("groups:", "login: {registry_url: 'http://registry.example'}\ngroups:", "login.registry_url: must use"),
+            ("groups:", "login: {registry_url: 'https://a.example/login'}\ngroups:", "login.registry_url: expected"),
         ] {
             let refused = Issuer::parse(&GITHUB.replace(old, new)).expect_err(new).to_string();
             assert!(refused.contains(said), "{new}: {refused}");

@@ -81,6 +81,18 @@ fn errors_of_the_parser_name_their_cause() {
         ("kind: policy\nname:\nmode: warn".into(), "a value is missing"),
         ("kind: policy\nname: [a]".into(), "expected a single value"),
         ("// ours\n{\"kind\": \"settings\"}".into(), "remove the comment at line 1"),
+        ("kind: signer\nname: a\nkey: |\n-----BEGIN PUBLIC KEY-----\nAA==".into(), "indent every line of the key"),
+        (access("may: pull, repositories: *our"), "no anchor &our is defined earlier in this document"),
+        (format!("kind: settings\nregistry_names: &a []\n---\n{}", access("repositories: *a")), "no anchor &a is"),
+        ("- kind: settings\n- kind: access".into(), "---: expected a document, not a list at line 1"),
+        ("{kind: settings}\n{kind: access}".into(), "---: unexpected text at line 2"),
+        ("kind: settings\n--- {kind: access}".into(), "--- on a line of its own"),
+        ("[{\"kind\": \"settings\"},\n{\"kind\": \"polcy\"}]".into(), "at line 2"),
+        ("%YAML 1.2\nkind: settings".into(), "remove the directive (%YAML or %TAG) at line 1"),
+        ("kind: Policy\napiVersion: v1\nmetadata: {name: p}".into(), "`metadata` and `spec` at line 2"),
+        ("{\"apiVersion\": \"v1\", \"kind\": \"policy\"}".into(), "not objects of Kubernetes"),
+        ("kind: policy\nmetadata: {name: p}".into(), "not objects of Kubernetes"),
+        (format!("a: &a [{}]\nb: [{}]", "x,".repeat(600), "*a,".repeat(600)), "once its anchors are expanded"),
     ] {
         let refusal = parse_stored(&text).expect_err(&text).to_string();
         assert!(refusal.contains(said), "{text}: {refusal}");
@@ -88,8 +100,50 @@ fn errors_of_the_parser_name_their_cause() {
 }
 
 #[test]
+fn text_that_looks_like_a_number_stays_as_it_was_written() {
+    for tag in ["12e4567", "1234567", "0123456", "0x1f", "1.10", "1e3", "1_000", "123456789012345678901234567890", "no"]
+    {
+        let text = format!("kind: settings\nimmutable_tags: [{{name: {tag}, repositories: {tag}, tags: {tag}}}]");
+        let rule = &parse_all(&text).expect(tag).remove(0).rules.expect("rules").immutable_tags[0];
+        assert_eq!([&rule.name, &rule.repositories, &rule.tags], [tag; 3]);
+    }
+    parse_all("kind: retention\nquotas: [{repositories: a, limit: 12e4567}]").expect_err("not a size");
+}
+
+#[test]
+fn the_prefix_of_another_tool_is_refused_by_its_name() {
+    for scheme in ["docker://", "docker-pullable://", "oci://", "https://"] {
+        for text in [
+            "kind: policy\nname: p\nmode: warn\ndefault: deny\nrules: [{images: ['@quay.io/**'], verb: deny}]",
+            "kind: block\nname: b\nimage: '@quay.io/a:v1'\nreason: r\ndigests: []",
+            "kind: settings\nupstreams: [{images: '@quay.io/**', repositories: quay/**}]",
+            "kind: settings\naliases: [{images: '@quay.io/**', repositories: quay/**}]",
+            "kind: settings\nregistry_names: ['@r.example']",
+        ] {
+            let refusal = parse_all(&text.replace('@', scheme)).expect_err(text).to_string();
+            assert!(refusal.ends_with(&format!("leave out {scheme}")), "{text}: {refusal}");
+        }
+    }
+    for pattern in ["oci://r.example/team/**", "docker://team/**"] {
+        let refusal = parse_all(&access(&format!("may: pull, repositories: ['{pattern}']"))).expect_err(pattern);
+        assert!(refusal.to_string().ends_with("write \"team/**\""), "{refusal}");
+    }
+}
+
+#[test]
+fn the_extension_of_a_file_may_have_capitals() {
+    let folder = tempfile::tempdir().expect("a folder");
+    std::fs::write(folder.path().join("access.YAML"), access("may: pull, repositories: [a]")).expect("a file");
+    assert_eq!(files::read(folder.path()).expect("a document").len(), 1);
+}
+
+#[test]
 fn spellings_that_older_nodes_cannot_read_need_a_higher_level() {
     let robot = |time| format!("kind: robot\nname: ci\ntokens: [{{sha256: {}, expires: '{time}'}}]", "0a".repeat(32));
+    let anchored = |uses| {
+        let first = "kind: access\nrules:\n- {who: &ci [anonymous], may: pull, repositories: [a]}\n";
+        format!("{first}{}", "- {who: *ci, may: pull, repositories: [b]}\n".repeat(uses))
+    };
     for (written, level) in [
         ("\u{feff}# ours\r---\rkind: settings\rhistory: 7 days", 1),
         ("kind: settings\nhistory: 7 Days", 5),
@@ -99,6 +153,11 @@ fn spellings_that_older_nodes_cannot_read_need_a_higher_level() {
         ("kind: retention\nquotas: [{repositories: a, limit: '1GiB '}]", 5),
         (&robot("2027-01-31T00:00:00Z"), 1),
         (&robot("2027-01-31T00:00:00+01:00"), 5),
+        ("kind: retention\nrules: [{repositories: a, keep_tags: ['12e4567', 1e3, 0123456]}]", 1),
+        ("kind: retention\nrules: [{repositories: a, keep_tags: [12e4567]}]\nquotas:", 7),
+        (&anchored(99), 1),
+        (&anchored(150), 7),
+        ("%YAML 1.2\n---\n[{\"kind\": \"settings\"}]", 1),
     ] {
         let documents = parse_all(&text::decode(written.as_bytes()).unwrap()).expect(written);
         assert_eq!(documents[0].level, level, "{written}");

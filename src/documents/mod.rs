@@ -26,6 +26,7 @@ pub(crate) mod policy;
 pub(crate) mod references;
 pub(crate) mod removals;
 pub(crate) mod retention;
+pub(crate) mod revocations;
 #[cfg(test)]
 pub(crate) mod schema;
 pub(crate) mod settings;
@@ -52,6 +53,7 @@ use issuer::Issuer;
 use policy::Policy;
 use references::{Defined, References};
 use retention::RetentionRules;
+use revocations::Revocations;
 use settings::Settings;
 use signer::Signer;
 use spelling::Spelling;
@@ -84,6 +86,7 @@ enum Kind {
     Retention,
     Block,
     Signer,
+    Revocations,
 }
 
 /// The field that all kinds have.
@@ -137,7 +140,7 @@ impl Document {
             yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("missing field `kind`") {
                 true => InvalidDocument(format!(
                     "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer, \
-                 retention, block or signer"
+                 retention, block, signer or revocations"
                 )),
                 false => InvalidDocument(reason),
             })?;
@@ -189,6 +192,7 @@ impl Document {
             }
             Kind::User => {
                 let user = User::parse(padded).map_err(|invalid| at("user", &invalid))?;
+                level = if user.has_bcrypt_hash() { level::SIGN_ON } else { level };
                 references.define("user", [&user.name]);
                 references.define("group", &user.groups);
                 (format!("user/{}", user.name), None)
@@ -201,9 +205,15 @@ impl Document {
             }
             Kind::Issuer => {
                 let issuer = Issuer::parse(padded).map_err(|invalid| at("issuer", &invalid))?;
+                level = if issuer.login.is_some() { level::SIGN_ON } else { level };
                 references.define("issuer", [&issuer.name]);
                 references.define("group", issuer.group_names());
                 (format!("issuer/{}", issuer.name), None)
+            }
+            Kind::Revocations => {
+                Revocations::parse(padded).map_err(|invalid| at("revocations", &invalid))?;
+                level = level::SIGN_ON;
+                ("revocations".to_owned(), None)
             }
         };
         let name: DocumentName = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
@@ -360,7 +370,7 @@ mod tests {
             (format!("{SETTINGS}---\nname: prod\n"), "line 4: begin the document with its kind: "),
             (
                 format!("{SETTINGS}---\nkind: polcy\n"),
-                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer at line 4",
+                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer, revocations at line 4",
             ),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "unknown field `rule`"),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "at line 8"),

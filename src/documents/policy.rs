@@ -15,6 +15,7 @@ use super::image_reference::{lone_digest, misread_digest};
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
+use crate::values::name::check_no_scheme;
 use crate::values::patterns::{self, Names, check_stars};
 use crate::values::registry_host::{self, DOCKER_HUB};
 use crate::values::syntax::or_empty;
@@ -335,6 +336,7 @@ impl CompiledRule {
 impl Pattern {
     /// Reads `NAME[:TAG][@DIGEST]`.
     fn parse(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
+        check_no_scheme(text).map_err(|reason| InvalidDocument(format!("{text:?} would match nothing: {reason}")))?;
         if is_new {
             check_digest(text).map_err(|reason| InvalidDocument(format!("{text:?} would match nothing: {reason}")))?;
         }

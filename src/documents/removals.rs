@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::yaml;
+use crate::values::tree;
 
 /// How much of an entry is shown, in characters.
 const SHOWN_MAX: usize = 200;
@@ -16,7 +16,7 @@ pub(crate) struct Removal {
 }
 
 pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
-    let (Ok(old), Ok(new)) = (yaml::<Map<String, Value>>(old), yaml::<Map<String, Value>>(new)) else {
+    let (Ok(old), Ok(new)) = (tree::fields(old), tree::fields(new)) else {
         let what = "the whole text, which cannot be compared".to_owned();
         return Vec::from_iter((old != new).then_some(Removal { what, is_protective: true }));
     };
@@ -90,6 +90,8 @@ mod tests {
             ("kind: settings\nhistory: 1d", "1d", "2d", None),
             ("kind: settings\nimmutable_tags: [{tags: v*}]", "v*", "r*", Some(("immutable_tags", true))),
             ("kind: retention\nquotas: [{limit: 1GiB}]", "[{limit: 1GiB}]", "", Some(("quotas", true))),
+            ("kind: retention\nrules: [{keep_tags: [12e4567]}]", "12e", "13e", Some(("rules", true))),
+            ("kind: retention\nrules: [{keep_tags: [1.10]}]", "1.10", "1.1", Some(("rules", true))),
             (access, "a, b", "c, b, a", None),
             (access, "a, b", "a", Some(("rules", true))),
             (policy, "enforce", "warn", Some(("mode", true))),

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
 use super::spelling::MAY_BE_EMPTY;
-use super::{access, account, block, issuer, policy, retention, settings, signer};
+use super::{access, account, block, issuer, policy, retention, revocations, settings, signer};
 
 /// The schema of each kind.
 pub(crate) fn kinds() -> Map<String, Value> {
@@ -16,6 +16,7 @@ pub(crate) fn kinds() -> Map<String, Value> {
         kind::<account::User>("user"),
         kind::<account::Robot>("robot"),
         kind::<issuer::Written>("issuer"),
+        kind::<revocations::Written>("revocations"),
         kind::<policy::ImagePolicy>("policy"),
         kind::<signer::WrittenSigner>("signer"),
         kind::<block::Block>("block"),

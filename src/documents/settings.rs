@@ -16,6 +16,7 @@ use super::stand_ins;
 use super::upstreams::{Named, Upstream, registry_in};
 use super::{InvalidDocument, check_time, numbered, yaml};
 use crate::values::duration;
+use crate::values::name::check_no_scheme;
 use crate::values::patterns::{self, Names};
 use crate::values::registry_host::{self, host_of, registry_of};
 use crate::values::syntax::or_empty;
@@ -171,7 +172,8 @@ impl Settings {
         Rules::new(&self.rules()).map_err(|invalid| InvalidDocument(invalid.to_string()))?;
         self.check_patterns(is_new)?;
         for (number, name) in self.registry_names.iter().enumerate() {
-            let canonical = registry_host::canonical(name).map_err(|error| error.to_string());
+            let canonical =
+                check_no_scheme(name).and_then(|()| registry_host::canonical(name).map_err(|error| error.to_string()));
             let canonical = canonical.and_then(|canonical| match canonical == *name {
                 true => Ok(()),
                 false => Err(format!("write {name:?} as {canonical:?}")),

@@ -82,6 +82,8 @@ mod tests {
             (with(&public.replace('\n', " ")), "taken"),
             (with(&private), "must stay secret"),
             (with(&public.repeat(2)), "several public keys"),
+            (with(&public.replace("PUBLIC", "RSA PUBLIC")), "openssl rsa -RSAPublicKey_in"),
+            (with(&public.replace("PUBLIC KEY", "CERTIFICATE")), "openssl x509 -pubkey"),
             (with("cosign.pub"), "there is no public key"),
             (with(&public) + "\nrepository: reg.example:5000/sigs", "write sigs"),
             ("issuer: https://ci.example\nidentity: release".to_owned(), "keyless signatures"),

@@ -39,6 +39,9 @@ impl Spelling {
     pub(super) fn of(text: &str) -> Self {
         let mut spelling = Self::default();
         spelling.visit("", "", &syntax::yaml(text).unwrap_or(Value::Bool(false)));
+        if !syntax::is_strict_yaml(text) {
+            spelling.level = level::LENIENT_YAML;
+        }
         spelling
     }
 

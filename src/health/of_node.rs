@@ -1,6 +1,9 @@
 //! Problems that only the affected node knows about.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use flotilla_raft::WholeState as _;
 
 use super::of_speed::of_speed;
 use super::of_storage::of_storage;
@@ -11,6 +14,7 @@ use crate::http::certificate::PortCertificate;
 use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
 use crate::timestamp::{expiry, now};
+use crate::values::credentials;
 
 /// How long DNS may take to learn the new IP address of a node. The caches in Kubernetes need up to a minute.
 const DNS_FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
@@ -44,7 +48,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
             .chain(&node.config.doubts)
             .map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
     );
-    found.extend(upstreams(node));
+    found.extend(upstreams(node).chain(upstream_credentials(node)));
     found.extend(running_images(node));
     found.extend(failover(node));
     found.extend(outdated_names(node));
@@ -192,6 +196,19 @@ fn upstreams(node: &Node) -> impl Iterator<Item = Problem> {
         };
         Problem::new(kind, &registry, error.to_string(), remedy)
     })
+}
+
+/// Pulls only read the credentials when an upstream asks for a login, which may be long after they were set.
+fn upstream_credentials(node: &Node) -> Vec<Problem> {
+    let upstreams = node.documents.upstreams().all(node.consensus.registry()).unwrap_or_default();
+    let sources = upstreams.iter().filter_map(|upstream| Some((upstream.credentials.as_ref()?, upstream.registry())));
+    let problems = BTreeMap::from_iter(sources).into_iter().filter_map(|(source, registry)| {
+        let message = format!("the credentials for {registry} are unusable: {:#}", credentials::why_unreadable(source)?);
+        let remedy = "Provide them on every node, or remove `credentials` from the upstream. Until then, requests that need a \
+                      login or a token fail";
+        Some(Problem::new(ProblemKind::UpstreamFailing, source.display().to_string(), message, remedy))
+    });
+    problems.collect()
 }
 
 fn damage(node: &Node) -> Option<Problem> {

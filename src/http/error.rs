@@ -71,9 +71,15 @@ pub(crate) struct HttpError {
 #[derive(Debug, Serialize)]
 struct Entry {
     code: Code,
+    #[serde(serialize_with = "as_one_line")]
     message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<serde_json::Value>,
+}
+
+/// docker and others print a message as it is, and it may repeat an upstream or the reason of a block.
+fn as_one_line<S: serde::Serializer>(message: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&crate::escape::line(message))
 }
 
 impl HttpError {
@@ -154,6 +160,15 @@ impl HttpError {
     /// 413 for a body over its limit.
     pub(crate) fn too_large(limit: u64) -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, Code::SizeInvalid, format!("the body is larger than {limit} bytes"))
+    }
+
+    /// Replaces the message if this is [`Self::too_large`], for callers that know what to do about it.
+    pub(crate) fn if_too_large(self, message: impl FnOnce() -> String) -> Self {
+        if self.status == StatusCode::PAYLOAD_TOO_LARGE {
+            Self::new(self.status, Code::SizeInvalid, message())
+        } else {
+            self
+        }
     }
 
     /// 408 for a body that stalls or arrives too slowly.
@@ -274,14 +289,20 @@ impl From<LoginError> for HttpError {
             LoginError::WrongPassword
             | LoginError::Expired { .. }
             | LoginError::InvalidIdToken(_)
+            | LoginError::NoAccounts
+            | LoginError::InvalidPersonalToken
+            | LoginError::PersonalTokenExpired(_)
+            | LoginError::Revoked
+            | LoginError::Ended
             | LoginError::InvalidToken
             | LoginError::Malformed => Self::unauthorized(message),
+            LoginError::SignOn(_) | LoginError::NoSession => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
             LoginError::TooManyFailures(wait) => {
                 Self::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message)
                     .header(RETRY_AFTER, decimal(wait.as_secs()))
             }
             LoginError::Busy => Self::busy(message),
-            LoginError::Unavailable(_) => Self::unavailable(message),
+            LoginError::Unavailable(_) | LoginError::NotUpgraded => Self::unavailable(message),
             LoginError::Storage(error) => error.into(),
         }
     }

@@ -1,5 +1,7 @@
 //! Every request on the client port passes through here: **route → identity → permission → handler → record**.
 
+mod identify;
+
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -8,8 +10,7 @@ use actix_web::body::{self, BodySize, BoxBody, MessageBody, SizedStream};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::error::InternalError;
 use actix_web::http::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, USER_AGENT, WWW_AUTHENTICATE,
-    X_CONTENT_TYPE_OPTIONS,
+    AUTHORIZATION, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, USER_AGENT, X_CONTENT_TYPE_OPTIONS,
 };
 use actix_web::http::{ConnectionType, Method, StatusCode};
 use actix_web::middleware::Next;
@@ -30,7 +31,7 @@ use super::readiness::Readiness;
 use super::record::{Audited, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
 use super::route::{Answers, Route, is_page};
 use super::socket::Socket;
-use crate::access::{Access, Client, LoginError, OPERATOR, Reason, credentials, decode_basic, token};
+use crate::access::{Access, Client, decode_basic};
 use crate::audit::AuditLog;
 use crate::config::{Auth, Config};
 use crate::documents::access::Permission;
@@ -51,7 +52,7 @@ pub(crate) const FLOTILLA_CLUSTER: &str = "flotilla-cluster";
 /// The header that names the actor of a forwarded upload.
 pub(crate) const FLOTILLA_ACTOR: &str = "flotilla-actor";
 
-/// How a browser logs in.
+/// How programs log in to the pages. Browsers are sent to the login page instead.
 pub(crate) const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"Flotilla\", charset=\"UTF-8\"");
 
 /// The permission that a request needs.
@@ -192,10 +193,14 @@ impl Guard {
                 "this node refuses pushes because it cannot write its audit log: check its disk and its log",
             ));
         }
-        self.origins.check(request.method(), request.headers())?;
+        if !request.method().is_safe() && is_page(request.path()) {
+            Origins::check_form(request.headers(), self.url(request).as_deref())?;
+        } else {
+            self.origins.check(request.method(), request.headers())?;
+        }
         self.check_readiness(&route)?;
         let mut actor = Arc::default();
-        if needed.is_some() || route == Route::Base {
+        if needed.is_some() || resource.is_personal {
             let repository = route.repository();
             let (client, reason) =
                 self.identify(request, authorization, &connection, needed, repository, record).await?;
@@ -240,121 +245,6 @@ impl Guard {
             Box::pin(log.catch_up_with(holder)).await;
         }
         Ok(())
-    }
-
-    /// Identifies the client and checks that it may send this request. Returns the reason as well, if it needs one. The
-    /// response does not depend on whether the repository exists.
-    async fn identify(
-        &self,
-        request: &ServiceRequest,
-        authorization: Option<&[u8]>,
-        connection: &Connection,
-        needed: Option<Permission>,
-        repository: Option<&RepositoryName>,
-        record: &mut Record,
-    ) -> Result<(Arc<Client>, Option<Reason>), HttpError> {
-        let is_password = authorization.is_some_and(|value| credentials(value, "basic").is_some());
-        if is_password && self.access.is_required() {
-            self.check_password_is_private(connection)?;
-        }
-        let scope = || needed.and_then(|needed| token::scope(needed, repository));
-        let log_in = |error: HttpError, reason| match self.check_password_is_private(connection) {
-            Ok(()) => match self.challenge(request, scope().as_deref(), reason) {
-                Some(challenge) => error.header(WWW_AUTHENTICATE, challenge),
-                None => error,
-            },
-            // There is no way to log in here.
-            Err(error) => error,
-        };
-        let identified = self.access.identify(authorization, connection.address).await;
-        // Until this node has all accounts, it takes right passwords for wrong ones.
-        if identified.is_err() {
-            self.check_caught_up()?;
-        }
-        let client = match identified {
-            Ok(client) => client,
-            Err(error @ (LoginError::InvalidToken | LoginError::Malformed)) => {
-                return Err(log_in(error.into(), Some("invalid_token")));
-            }
-            Err(error @ (LoginError::WrongPassword | LoginError::Expired { .. } | LoginError::InvalidIdToken(_))) => {
-                return Err(log_in(error.into(), None));
-            }
-            Err(error) => return Err(error.into()),
-        };
-        if !client.is_anonymous() {
-            record.note(|audited| audited.client = Some(client.clone()));
-        }
-        // Also for the page that shows a refusal.
-        request.extensions_mut().insert(client.clone());
-        if &**client.name() == OPERATOR {
-            self.check_password_is_private(connection)?;
-        }
-        // Clients choose how to log in by these responses, so they are the same where anonymous clients may pull.
-        let is_general =
-            repository.is_none() && matches!(needed, None | Some(Permission::Pull)) && !is_page(request.path());
-        if is_general && client.is_anonymous() && !client.has_token() {
-            return Err(log_in(HttpError::unauthorized("log in first"), None));
-        }
-        let Some(needed) = needed else { return Ok((client, None)) };
-        if let Some(reason) = client.reason(needed, repository) {
-            return Ok((client, Some(reason)));
-        }
-        let what = match repository {
-            Some(repository) => format!("{needed} {repository}"),
-            None => format!("do this: it needs the permission {needed}"),
-        };
-        if client.is_anonymous() || !client.has_scope(needed, repository) {
-            let reason = client.has_token().then_some("insufficient_scope");
-            let message = match client.is_anonymous() {
-                true if repository.is_none() => format!("log in first: this needs the permission {needed}"),
-                true => format!("anonymous clients may not {what}; log in"),
-                false => "the access token is not valid for this; log in again".to_owned(),
-            };
-            return Err(log_in(HttpError::unauthorized(message), reason));
-        }
-        if let Some(reason) = Box::pin(self.access.role(&client.identity, needed, repository)).await? {
-            return Ok((client, Some(reason)));
-        }
-        let message = format!("{} may not {what}; an administrator can change the access rules", client.name());
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
-    }
-
-    /// Refuses passwords that somebody else could read.
-    ///
-    /// # Errors
-    /// 403.
-    pub(crate) fn check_password_is_private(&self, connection: &Connection) -> Result<(), HttpError> {
-        if connection.is_private || self.accepts_insecure {
-            return Ok(());
-        }
-        let reason = format!("logging in needs HTTPS, but {} used plain HTTP", connection.address);
-        let remedy = "Set `tls.enabled`. If that address is a TLS proxy, add it to `trusted_proxies` instead";
-        self.access.refusals().note("plain HTTP", reason, remedy.to_owned());
-        let message = "logging in needs HTTPS, or anyone on the network could read the password: use https://, add the TLS \
-                       proxy to trusted_proxies, or set auth = insecure";
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
-    }
-
-    /// The scheme, host and port that the client used; `None` if it sent no valid host.
-    pub(crate) fn url(&self, request: &ServiceRequest) -> Option<String> {
-        Connection::url(request, &self.trusted_proxies)
-    }
-
-    /// Tells clients where to get an access token.
-    fn challenge(&self, request: &ServiceRequest, scope: Option<&str>, error: Option<&str>) -> Option<HeaderValue> {
-        // Then a browser sends the password that it has for the pages.
-        let is_from_page = request.headers().get(ACCEPT).is_some_and(|types| types == "text/event-stream");
-        if is_page(request.path()) || is_from_page {
-            return Some(PAGE_CHALLENGE);
-        }
-        let (realm, service) = (self.url(request)?, self.access.cluster().ok()?);
-        let mut challenge = format!("Bearer realm=\"{realm}/token\",service=\"{service}\"");
-        for (name, value) in [("scope", scope), ("error", error)] {
-            if let Some(value) = value {
-                challenge.push_str(&format!(",{name}=\"{value}\""));
-            }
-        }
-        HeaderValue::try_from(challenge).ok()
     }
 
     /// Finds the repository here if a container runtime uses this registry as a mirror of another one.

@@ -3,6 +3,7 @@
 pub(crate) mod body;
 pub(crate) mod certificate;
 pub(crate) mod connection;
+pub(crate) mod cookies;
 mod direct;
 pub(crate) mod error;
 pub(crate) mod freshness;

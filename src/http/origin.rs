@@ -53,6 +53,21 @@ impl Origins {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 
+    /// Refuses a form for our pages that another page has sent, even one in `cors_origins`. The name in `url` can be any: a
+    /// domain that somebody else points here gets none of our cookies.
+    ///
+    /// # Errors
+    /// 403.
+    pub(super) fn check_form(headers: &HeaderMap, url: Option<&str>) -> Result<(), HttpError> {
+        let is_own = match (headers.get(SEC_FETCH_SITE), headers.get(ORIGIN)) {
+            (Some(site), _) => site == "same-origin" || site == "none",
+            (None, Some(origin)) => url.is_some_and(|url| origin == url),
+            (None, None) => true,
+        };
+        let refusal = || HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this form was sent by another site");
+        is_own.then_some(()).ok_or_else(refusal)
+    }
+
     /// Whether the page was served under the name by which it now calls this node. Names in `Host` only count if nobody
     /// else can point them here: any domain may resolve to this address (DNS rebinding).
     fn is_own(&self, origin: &HeaderValue, headers: &HeaderMap) -> bool {

@@ -1,6 +1,7 @@
 //! The access log and the request metrics. They are written when the response has been sent or the client has
 //! disconnected.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -226,8 +227,9 @@ pub(super) struct Audited {
 }
 
 /// The beginning of a header.
-fn beginning(header: &Option<HeaderValue>) -> Option<&str> {
-    text(header.as_ref()?).map(shortened)
+fn beginning(header: &Option<HeaderValue>) -> Option<Cow<'_, str>> {
+    let bytes = header.as_ref()?.as_bytes();
+    Some(String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_MAX)]))
 }
 
 /// The same as `to_string`, but much faster for IPv4.
@@ -277,7 +279,8 @@ impl Drop for Record {
             "answered"
         );
         // Open pages update themselves, and would fill the log.
-        let is_view = is_page(&self.path) && self.path != "/login" && self.status < 400;
+        let is_view = is_page(&self.path) && self.method.is_safe() && self.status < 400;
+        let is_view = is_view && !self.path.starts_with("/login/callback/");
         if let Some(audited) = self.audit.as_ref().filter(|_| !is_view) {
             // Anonymous clients can have an access token, too.
             let client = audited.client.as_ref().filter(|client| !client.name().is_empty());
@@ -292,7 +295,7 @@ impl Drop for Record {
                 authenticated_by: client.and_then(|client| client.login.name()).map(Into::into),
                 login: audited.login.as_deref().map(Into::into),
                 address: written(audited.address).into(),
-                user_agent: beginning(&audited.user_agent).map(Into::into),
+                user_agent: beginning(&audited.user_agent),
                 method: shortened(self.method.as_str()).into(),
                 path: shortened(&self.path).into(),
                 repository: audited.repository.as_ref().map(|name| name.as_str().into()),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use actix_web::http::header::{AsHeaderName, HeaderValue};
 use actix_web::{HttpMessage as _, HttpRequest};
 
+use super::connection::Connection;
 use super::error::HttpError;
 use crate::access::Client;
 
@@ -40,6 +41,14 @@ pub(crate) fn text(header: &HeaderValue) -> Option<&str> {
 /// 500 if it was not identified.
 pub(crate) fn client(request: &HttpRequest) -> Result<Arc<Client>, HttpError> {
     request.extensions().get::<Arc<Client>>().cloned().ok_or_else(HttpError::internal)
+}
+
+/// Where a request came from.
+///
+/// # Errors
+/// 500 if it did not pass the guard.
+pub(crate) fn connection(request: &HttpRequest) -> Result<Connection, HttpError> {
+    request.extensions().get::<Connection>().cloned().ok_or_else(HttpError::internal)
 }
 
 #[cfg(test)]

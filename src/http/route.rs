@@ -38,11 +38,17 @@ pub(crate) struct Resource {
     /// When it is available.
     pub(crate) answers: Answers,
     methods: &'static [(&'static str, Needed)],
+    /// Whether its responses depend on the client, although it needs no permission. Outside the pages, clients must log in.
+    pub(crate) is_personal: bool,
 }
 
 impl Resource {
     const fn new(path: &'static str, answers: Answers, methods: &'static [(&'static str, Needed)]) -> Self {
-        Self { path, answers, methods }
+        Self { path, answers, methods, is_personal: false }
+    }
+
+    const fn personal(self) -> Self {
+        Self { is_personal: true, ..self }
     }
 
     /// The method's name and the permission that it needs; `None` if the resource does not support it.
@@ -75,7 +81,10 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/readyz", Always, &[("GET", OPEN)]),
         Resource::new("/metrics", Always, &[("GET", OPEN)]),
         Resource::new("/token", CaughtUp, &[("GET", OPEN), ("POST", OPEN)]),
-        Resource::new("/api/v1/access/explain", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/account", CaughtUp, &[("GET", OPEN)]).personal(),
+        Resource::new("/api/v1/account/password", CaughtUp, &[("PUT", OPEN)]).personal(),
+        Resource::new("/api/v1/revocations", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/access/explain", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/audit", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/cluster", Always, &[("GET", AUDIT)]),
         Resource::new("/api/v1/cluster/confirm-move", Always, &[("POST", ADMIN)]),
@@ -88,6 +97,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/gc/run", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/gc/blobs/{digest}", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/retention/plan", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/retention/preview", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/retention/run", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]),
         Resource::new("/api/v1/documents/{kind}/{name}", CaughtUp, &[("GET", AUDIT), ("DELETE", ADMIN)]),
@@ -101,7 +111,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/running/preview", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/history", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/rollback", CaughtUp, &[("POST", MANAGE)]),
-        Resource::new("/api/v1/repositories", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/repositories/{repository}", CaughtUp, &[("DELETE", MANAGE)]),
         // These name their repositories in the body and the query.
         Resource::new("/api/v1/images", CaughtUp, &[("GET", PULL)]),
@@ -118,7 +128,13 @@ pub(crate) static PAGES: &[Resource] = {
     use Answers::CaughtUp;
     &[
         Resource::new("/", CaughtUp, &[("GET", PULL)]),
-        Resource::new("/login", CaughtUp, &[("GET", PULL)]),
+        Resource::new("/login", CaughtUp, &[("GET", OPEN), ("POST", OPEN)]).personal(),
+        Resource::new("/login/with/{issuer}", CaughtUp, &[("GET", OPEN)]),
+        Resource::new("/login/callback/{issuer}", CaughtUp, &[("GET", OPEN)]),
+        Resource::new("/logout", CaughtUp, &[("POST", OPEN)]).personal(),
+        Resource::new("/ui/account", CaughtUp, &[("GET", OPEN)]).personal(),
+        Resource::new("/ui/account/token", CaughtUp, &[("POST", OPEN)]).personal(),
+        Resource::new("/ui/ca.crt", CaughtUp, &[("GET", OPEN)]),
         Resource::new("/ui/cluster", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/rules", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/running", CaughtUp, &[("GET", AUDIT)]),
@@ -142,7 +158,12 @@ static FORMER: &[Resource] = {
 
 /// Whether a path belongs to a web page.
 pub(crate) fn is_page(path: &str) -> bool {
-    path == "/" || path == "/login" || path.starts_with("/ui/")
+    matches!(path, "/" | "/login" | "/logout") || path.starts_with("/ui/") || path.starts_with("/login/")
+}
+
+/// Whether the session of a browser counts for a path. None of these changes the registry.
+pub(crate) fn accepts_session(path: &str) -> bool {
+    is_page(path) || path == "/api/v1/watch"
 }
 
 /// The resource that a request is for.
@@ -205,7 +226,7 @@ impl Route {
             Resource::new(path, Answers::CaughtUp, methods)
         }
         match self {
-            Self::Base => const { &oci("/v2/", &[("GET", OPEN)]) },
+            Self::Base => const { &oci("/v2/", &[("GET", OPEN)]).personal() },
             Self::Catalog => const { &oci("/v2/_catalog", &[("GET", PULL)]) },
             Self::Tags(_) => const { &oci("/v2/{repository}/tags/list", &[("GET", PULL)]) },
             Self::Manifest(..) => const { &oci(MANIFEST, &[("GET", PULL), ("PUT", PUSH), ("DELETE", MANAGE)]) },

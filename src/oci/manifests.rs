@@ -141,7 +141,10 @@ pub(crate) async fn put(
     oci.blobs.require_room().await?;
     let (limit, pause) = (oci.config.max_manifest_size.as_u64(), oci.config.body_timeout);
     let mut memory = oci.bodies.share();
-    let bytes = read_body(request, payload, limit, pause, &mut memory).await?;
+    let too_large =
+        || format!("a manifest may have at most {limit} bytes; an administrator can raise `max_manifest_size`");
+    let bytes =
+        read_body(request, payload, limit, pause, &mut memory).await.map_err(|error| error.if_too_large(too_large))?;
     let (digest, document) = examine(oci, &reference, content_type, bytes.clone()).await?;
 
     let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };

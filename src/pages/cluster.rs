@@ -71,7 +71,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
                 td { (role(node)) }
                 td.minor { (node.version.as_deref().unwrap_or("–")) }
                 @if let Some(blobs) = node.blobs {
-                    td.number.minor { (blobs.held) }
+                    td.number.minor { (blobs.held) @if blobs.surplus > 0 { " " small { "+ " (blobs.surplus) " for other nodes" } } }
                     td.number.minor { (ByteSize(blobs.held_bytes)) }
                     td.number { (blobs.missing) }
                 } @else {

@@ -11,7 +11,9 @@ async function update() {
     if (new Date() - updated > 30000) warn();
     return soon(2000);
   }
-  const answer = await fetch(location.href);
+  const answer = await fetch(location.href, { headers: { accept: "text/html" } });
+  // The session has ended, so this leads to the login page.
+  if (answer.redirected) return location.reload();
   if (!answer.ok) throw new Error(answer.statusText);
   const page = new DOMParser().parseFromString(await answer.text(), "text/html");
   const tables = () => [...document.querySelectorAll(".scroll")];

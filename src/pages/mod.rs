@@ -1,10 +1,12 @@
 //! Web pages that show the images and the state of the cluster. They only read: for changes, they show the command.
 
+mod account;
 mod audit;
 mod cluster;
 mod compare;
 mod container;
 mod image;
+mod login;
 mod repositories;
 mod rules;
 mod running;
@@ -16,11 +18,13 @@ use std::time::Duration;
 use actix_web::body::{BoxBody, EitherBody, MessageBody, to_bytes};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{
-    CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, LOCATION, WWW_AUTHENTICATE,
+    ACCEPT, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
+    REFERRER_POLICY,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::{Compress, Next};
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse, web};
+use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Algorithm, Digest};
 use maud::{DOCTYPE, Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -32,9 +36,9 @@ use crate::documents::access::Permission;
 use crate::escape;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
-use crate::http::guard::{Guard, PAGE_CHALLENGE};
-use crate::http::request::{client, query};
-use crate::http::route::is_page;
+use crate::http::guard::Guard;
+use crate::http::request::{client, header, query};
+use crate::http::route::{Route, is_page};
 use crate::http::view::{Repository, View};
 use crate::node::Node;
 use crate::timestamp::{duration, rfc3339};
@@ -81,6 +85,9 @@ static SCRIPT: LazyLock<Static> =
 pub(crate) fn configure(routes: &mut web::ServiceConfig) {
     let others = web::scope("/ui")
         .wrap(Compress::default())
+        .route("/account", web::get().to(account::show))
+        .route("/account/token", web::post().to(account::make_token))
+        .route("/ca.crt", web::get().to(account::authority))
         .route("/cluster", web::get().to(cluster::show))
         .route("/rules", web::get().to(rules::show))
         .route("/running", web::get().to(running::show))
@@ -89,19 +96,11 @@ pub(crate) fn configure(routes: &mut web::ServiceConfig) {
         .route("/repositories/{repository:.+}", web::get().to(repository));
     routes
         .service(web::resource("/").wrap(Compress::default()).get(repositories::list))
-        .route("/login", web::get().to(log_in))
+        .service(web::resource("/login").get(login::show).post(login::with_password))
+        .route("/login/with/{issuer}", web::get().to(login::with_issuer))
+        .route("/login/callback/{issuer}", web::get().to(login::callback))
+        .route("/logout", web::post().to(login::log_out))
         .service(others);
-}
-
-/// Makes the browser ask for a name and password. It then sends them with all requests, because their paths also begin with
-/// `/`.
-async fn log_in(request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let client = client(&request)?;
-    // A browser only forgets a password that is refused.
-    if client.is_anonymous() || query(&request, "not").is_some_and(|name| *name == **client.name()) {
-        return Err(HttpError::unauthorized("log in first").header(WWW_AUTHENTICATE, PAGE_CHALLENGE));
-    }
-    Ok(HttpResponse::SeeOther().insert_header((LOCATION, "/")).finish())
 }
 
 /// A repository, one of its images if the query has `image`, two of them if it also has `with`, or its deleted tags with
@@ -185,7 +184,9 @@ fn navigation(client: &Client, title: &str) -> Markup {
             @for (path, name) in &pages[..shown] {
                 a href=(path) aria-current=[(*name == title).then_some("page")] { (name) }
             }
-            @if !client.is_anonymous() && !client.name().is_empty() {
+            @if client.has_session() {
+                a.user href="/ui/account" title="Your tokens and permissions" { (client.name()) }
+            } @else if !client.is_anonymous() && !client.name().is_empty() {
                 a.user href={ "/login?not=" (utf8_percent_encode(client.name(), IN_QUERY)) } title="Log in as somebody else" { (client.name()) }
             } @else if !client.may(Permission::Admin, None) {
                 a.user href="/login" { "Log in" }
@@ -238,15 +239,22 @@ pub(crate) async fn finish(
         request.extensions_mut().insert(PublicUrl(url));
     }
     let mut answer = next.call(request).await?;
+    if let Some(location) = better_page(answer.request(), answer.status()) {
+        let redirect = login::see(&location).insert_header((CACHE_CONTROL, "no-store")).finish();
+        return Ok(answer.into_response(redirect).map_into_right_body());
+    }
     if !is_page {
         return Ok(answer.map_into_left_body());
     }
+    // The address of a page may contain the code of a login.
+    answer.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     answer.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(SECURITY_POLICY));
     if !answer.headers().contains_key(CACHE_CONTROL) {
         // What a page shows depends on the user.
         answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
-    if !(answer.status().is_client_error() || answer.status().is_server_error()) || is_head {
+    let is_readable = answer.headers().get(CONTENT_TYPE).is_some_and(|found| found == HTML);
+    if !(answer.status().is_client_error() || answer.status().is_server_error()) || is_head || is_readable {
         return Ok(answer.map_into_left_body());
     }
     let (request, answer) = answer.into_parts();
@@ -280,6 +288,35 @@ pub(crate) async fn finish(
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(HTML));
     answer.headers_mut().remove(CONTENT_ENCODING);
     Ok(ServiceResponse::new(request, answer).map_into_right_body())
+}
+
+/// Where to send a browser instead of an error: to the login page, or from the name of an image to its page.
+fn better_page(request: &HttpRequest, status: StatusCode) -> Option<String> {
+    let is_browser =
+        || request.method() == Method::GET && header(request, ACCEPT).is_some_and(|types| types.contains("text/html"));
+    let path = request.path();
+    match status {
+        StatusCode::UNAUTHORIZED if is_page(path) && is_browser() && !request.headers().contains_key(AUTHORIZATION) => {
+            Some(login::address(request.uri().path_and_query()?.as_str()))
+        }
+        StatusCode::NOT_FOUND if is_browser() && Route::parse(path).is_err() => image_page(path),
+        _ => None,
+    }
+}
+
+/// The page about the image that a path such as `/team/app:v1` names, whether it exists or not.
+fn image_page(path: &str) -> Option<String> {
+    let name = path.trim_matches('/');
+    if ["v1", "v2", "api", "ui", "login"].contains(&name.split('/').next()?) {
+        return None;
+    }
+    let (repository, reference) = name.split_once(['@', ':']).unzip();
+    let repository: RepositoryName = repository.unwrap_or(name).parse().ok()?;
+    match reference {
+        None => Some(format!("/ui/repositories/{repository}")),
+        Some(tag) if tag.parse::<Tag>().is_ok() => Some(address(repository, tag)),
+        Some(digest) => Some(address(repository, digest.parse::<Digest>().ok()?)),
+    }
 }
 
 fn capitalized(text: &str) -> String {

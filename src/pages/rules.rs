@@ -250,7 +250,7 @@ fn reasons(explanation: &Explanation, host: &str) -> Markup {
     }
 }
 
-/// Who may use a repository, and what deletes its tags. Only those who may see the access rules learn about others.
+/// Who may use a repository, and what protects or deletes its tags. Only those who may see the access rules learn about others.
 pub(super) async fn of_repository(
     node: &Node,
     guard: &Guard,
@@ -264,6 +264,8 @@ pub(super) async fn of_repository(
     let own = own.map_or_else(String::new, |permission| permission.to_string());
     let untagged_ms = node.consensus.rules().untagged_after_ms(&repository);
     let rules = node.consensus.rules();
+    let immutable = rules.immutable_in(&repository).map(|(name, tags)| html! { code { (tags) } " (rule " (name) ")" });
+    let immutable = Vec::from_iter(immutable);
     let is_cached = node.fetcher.check_push(&repository).is_err();
     let (clients, reason, quotas) = blocking_http(move || {
         let mut quotas = Vec::new();
@@ -303,6 +305,7 @@ pub(super) async fn of_repository(
                 @if is_cached { br; "Nobody may push here, because it holds images of another registry" }
             }
             @for quota in &quotas { dt { "Quota" } dd { (quota) " for " code { (quota.repositories) } } }
+            @for rule in immutable { dt { "Immutable tags" } dd { (rule) } }
             dt { "Retention" }
             dd {
                 @match reason {

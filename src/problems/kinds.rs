@@ -60,7 +60,7 @@ kinds! {
     DiskSlow = "disk_slow",
     /// Another node takes longer to answer than the interval of heartbeats.
     LinkSlow = "link_slow",
-    /// An upstream does not answer, or refuses this registry.
+    /// An upstream does not answer or refuses this registry, or its credentials cannot be read.
     UpstreamFailing = "upstream_failing",
     /// An upstream limits the requests of this registry.
     UpstreamLimiting = "upstream_limiting",

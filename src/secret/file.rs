@@ -48,15 +48,24 @@ pub(crate) enum Purpose {
     Tokens,
     /// Proofs that a client has the secret.
     Operator,
+    /// The sessions of browsers.
+    Sessions,
+    /// The tokens that people make for their clients.
+    PersonalTokens,
+    /// Logins for which a browser is at an issuer.
+    SignOn,
 }
 
 impl Purpose {
-    const ALL: [Self; 2] = [Self::Tokens, Self::Operator];
+    const ALL: [Self; 5] = [Self::Tokens, Self::Operator, Self::Sessions, Self::PersonalTokens, Self::SignOn];
 
     fn label(self) -> &'static [u8] {
         match self {
             Self::Tokens => b"tokens",
             Self::Operator => b"operator",
+            Self::Sessions => b"sessions",
+            Self::PersonalTokens => b"personal tokens",
+            Self::SignOn => b"sign-on",
         }
     }
 }
@@ -65,7 +74,7 @@ impl Purpose {
 #[derive(Debug)]
 pub(crate) struct Secret {
     /// The keys of each line, in the order of [`Purpose::ALL`].
-    signing: Vec<[hmac::Key; Purpose::ALL.len()]>,
+    signing: Vec<Vec<hmac::Key>>,
     /// The keys by which nodes recognise each other, one for each line. The certificate of each is its raw public key
     /// (RFC 7250).
     pub(super) peers: Vec<Arc<CertifiedKey>>,
@@ -89,8 +98,8 @@ impl Secret {
                 format!("line {number} is damaged or not a secret line: copy the file again from another node")
             })?;
             peers.push(peer_key(&secret)?);
-            let [tokens, operator] = Purpose::ALL.map(|purpose| derived(&secret, purpose.label()));
-            signing.push([tokens?, operator?].map(|key| hmac::Key::new(hmac::HMAC_SHA256, &key)));
+            let key = |purpose: Purpose| Ok(hmac::Key::new(hmac::HMAC_SHA256, &derived(&secret, purpose.label())?));
+            signing.push(Purpose::ALL.into_iter().map(key).collect::<anyhow::Result<_>>()?);
         }
         ensure!(
             !peers.is_empty(),

@@ -5,6 +5,7 @@
 //! trusted completely.
 
 mod file;
+mod sealed;
 #[cfg(test)]
 mod tests;
 mod tls;

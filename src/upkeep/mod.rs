@@ -33,6 +33,7 @@ use scrub::Scrub;
 
 pub(crate) use error::CollectError;
 pub(crate) use pulls::Pulls;
+pub(crate) use retention::Expired;
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 pub(crate) use storage_limit::StorageSize;
 

@@ -70,6 +70,8 @@ pub(crate) struct Expired {
     /// Images without a tag that a rule deletes, now or later: the first ones, up to the requested number.
     pub(crate) untagged: Vec<(RepositoryName, Untagged)>,
     pub(crate) untagged_total: u64,
+    /// If the rules are new: when they begin to delete, in milliseconds since the Unix epoch.
+    pub(crate) notice_ends_ms: Option<u64>,
 }
 
 impl Upkeep {
@@ -84,11 +86,21 @@ impl Upkeep {
     /// Damaged data.
     pub(crate) async fn expired_tags(&self, limit: usize) -> Result<Expired, CollectError> {
         let in_force = self.current_rules().await?;
+        let is_new = in_force.revision > 0 && !self.is_in_force_for(&in_force, NOTICE);
+        let notice_ends_ms = is_new.then(|| in_force.since_ms + NOTICE.as_millis() as u64);
+        Ok(Expired { notice_ends_ms, ..self.expired_if(in_force.content, limit).await? })
+    }
+
+    /// The same if these rules were in force.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn expired_if(&self, rules: Arc<RetentionRules>, limit: usize) -> Result<Expired, CollectError> {
         // As a run does. Without a quorum, the plan only lacks the pulls of the last minute.
         if self.consensus.quorum_reachable() {
             let _ = self.report_pulls().await;
         }
-        self.expired_by(in_force.content, limit).await
+        self.expired_by(rules, limit).await
     }
 
     async fn expired_by(&self, rules: Arc<RetentionRules>, limit: usize) -> Result<Expired, CollectError> {

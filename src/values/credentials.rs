@@ -129,6 +129,18 @@ pub(crate) fn check_source(source: &Path) -> Result<(), &'static str> {
     is_valid.then_some(()).ok_or("expected the full path of a file in the format of docker's config.json, or env:NAME")
 }
 
+/// Why the credentials in a source cannot be read on this machine. Blocks.
+///
+/// `None` if [`check_source`] refuses it, because the error would repeat it.
+pub(crate) fn why_unreadable(source: &Path) -> Option<anyhow::Error> {
+    check_source(source).ok()?;
+    // Reading a pipe could take forever, and would use up its content.
+    if source.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+        return None;
+    }
+    DockerConfig::read(source).err()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -193,5 +205,19 @@ mod tests {
             assert_eq!(login(config, "quay.io/a"), Err(reason));
         }
         assert!(DockerConfig::parse(r#"{"credsStore": "desktop"}"#).is_err());
+    }
+
+    #[test]
+    fn an_unreadable_source_is_explained_without_repeating_a_password() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("config.json");
+        let reason = |source: &Path| why_unreadable(source).map(|error| format!("{error:#}"));
+        assert!(reason(&file).is_some_and(|reason| reason.contains("No such file")));
+        std::fs::write(&file, "me:password").unwrap();
+        assert!(reason(&file).is_some_and(|reason| reason.contains("JSON") && !reason.contains("password")));
+        std::fs::write(&file, "{}").unwrap();
+        assert_eq!(reason(&file), None);
+        assert!(reason(folder.path()).is_some() && reason(Path::new("env:FLOTILLA_ABSENT")).is_some());
+        assert_eq!(reason(Path::new("me:password")), None);
     }
 }

@@ -18,5 +18,6 @@ pub(crate) mod syntax;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
+pub(crate) mod tree;
 pub(crate) mod url;
 mod witness;

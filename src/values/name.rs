@@ -53,7 +53,9 @@ pub(crate) fn check_namespace(text: &str) -> Result<(), String> {
 /// Reads the name of a repository of this registry.
 pub(crate) fn repository(text: &str) -> Result<RepositoryName, String> {
     let text = bare(text);
-    text.parse().map_err(|invalid: InvalidName| without_registry(text).unwrap_or_else(|| invalid.to_string()))
+    text.parse().map_err(|invalid: InvalidName| {
+        without_registry(text).or_else(|| check_no_scheme(text).err()).unwrap_or_else(|| invalid.to_string())
+    })
 }
 
 /// What to write if the name of a repository seems to begin with that of a registry.
@@ -61,6 +63,15 @@ pub(crate) fn without_registry(text: &str) -> Option<String> {
     let (host, path) = text.split_once("://").map_or(text, |(_, rest)| rest).split_once('/')?;
     let path: RepositoryName = path.parse().ok().filter(|_| looks_like_host(host))?;
     Some(format!("leave out the name of the registry: write {path}"))
+}
+
+/// Refuses a prefix such as `docker://` or `https://`, which other tools put before an image or a registry.
+pub(crate) fn check_no_scheme(text: &str) -> Result<(), String> {
+    let is_scheme = |word: &str| word.chars().all(|letter| letter.is_ascii_alphabetic() || letter == '-');
+    match text.split_once("://") {
+        Some((scheme, _)) if is_scheme(scheme) => Err(format!("leave out {scheme}://")),
+        _ => Ok(()),
+    }
 }
 
 /// Whether container runtimes take the first segment of an image's name for its registry.

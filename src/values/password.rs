@@ -16,6 +16,11 @@ pub(crate) fn parse(text: &str) -> Result<String, &'static str> {
         .ok_or("the password has several lines or invisible characters: expected one line of text")
 }
 
+/// Refuses a new password that is shorter than NIST SP 800-63B allows.
+pub(crate) fn long_enough(password: String) -> Result<String, &'static str> {
+    Some(password).filter(|password| password.len() >= 8).ok_or("the password must have at least 8 characters")
+}
+
 /// Reads `NAME:PASSWORD`. No name begins with a quote, so a pair of them encloses both.
 pub(crate) fn login(text: &str) -> Option<&str> {
     let text = text.trim_start_matches(is_blank).trim_end_matches(['\r', '\n']);

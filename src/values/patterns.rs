@@ -4,6 +4,7 @@
 use flotilla_raft::rules::{GlobMatcher, glob};
 use flotilla_raft::{RepositoryName, Tag};
 
+use super::name::looks_like_host;
 use super::{text, witness};
 
 /// Longer patterns, in bytes, are not searched for a name that they match. That would take too long.
@@ -180,12 +181,15 @@ fn correction(names: Names, pattern: &str) -> String {
     if names == Names::Tags {
         return text.rsplit([':', '/']).next().unwrap_or_default().to_owned();
     }
-    let has_scheme = text.contains("://");
-    text = text.trim_start_matches("https://").trim_start_matches("http://").to_lowercase();
+    let (scheme, rest) = text.split_once("://").unwrap_or(("", &text));
+    // In `docker://team/app`, the first segment is not a registry.
+    let has_host =
+        scheme.starts_with("http") || (!scheme.is_empty() && rest.split('/').next().is_some_and(looks_like_host));
+    text = rest.to_lowercase();
     if names == Names::Repositories {
         // `registry:5000/app` or `app:v1`
         text = match text.split_once('/') {
-            Some((registry, path)) if has_scheme || registry.contains(':') => path.to_owned(),
+            Some((registry, path)) if has_host || registry.contains(':') => path.to_owned(),
             _ => text,
         };
         text = text.split(':').next().unwrap_or_default().to_owned();

@@ -1,16 +1,22 @@
 //! Turns the errors of the parsers for YAML, JSON and TOML into their causes.
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
-use serde_saphyr::UserMessageFormatter;
+use serde_saphyr::{NonFiniteFloatPolicy, Options, UserMessageFormatter};
 
 const STARS: &str = "put patterns that begin with * in quotes";
 const FENCE: &str = "remove the Markdown fence (```)";
 const NO_BREAK: &str = "replace the no-break space with an ordinary one";
 const COMMENT: &str = "JSON has no comments, and those of YAML begin with #: remove the comment";
+const SEPARATE: &str = "separate documents with a line ---";
+const KUBERNETES: &str = "documents are not objects of Kubernetes: write `kind` in lower case, `name` and the other fields \
+                          at the top, without `apiVersion`, `metadata` and `spec`";
+
+/// How many characters of the name of an anchor are repeated.
+const ANCHOR_CHARS: usize = 64;
 
 /// How a message of the YAML parser begins, and what it means.
-const YAML: [(&str, &str); 17] = [
+const YAML: [(&str, &str); 22] = [
     ("duplicate mapping key `kind`", "separate documents with a line ---: there is a second `kind`"),
     ("unexpected character: ``", FENCE),
     ("reference to unknown value", STARS),
@@ -28,11 +34,43 @@ const YAML: [(&str, &str); 17] = [
     ("simple key expect", "expected NAME: VALUE, with a space after the colon"),
     ("while parsing a block mapping", "check the indentation and the quotes: expected the name of a field"),
     ("while parsing a block collection", "check the indentation: expected an entry that begins with -"),
+    ("unknown field `metadata`", KUBERNETES),
+    ("unknown field `spec`", KUBERNETES),
+    ("only single YAML document", "put --- on a line of its own, before the document that begins"),
+    (
+        "did not find expected <document start>",
+        "check the brackets and the indentation, or separate documents with a line ---: unexpected text",
+    ),
+    ("YAML document too large", "the document is nested too deeply, or too large once its anchors are expanded"),
 ];
 
 /// Reads YAML or JSON. An error ends with its line and column.
 pub(crate) fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    let (message, place) = match parse_yaml(text) {
+    read_yaml(text, options())
+}
+
+/// As [`yaml`], for files of other programs that are written back. It refuses `12e4567`, which a value without a type would
+/// lose.
+pub(crate) fn strict_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    read_yaml(text, Options::default())
+}
+
+/// Whether releases up to 0.13 can read this valid YAML.
+pub(crate) fn is_strict_yaml(text: &str) -> bool {
+    parse_yaml::<IgnoredAny>(text, Options::default()).is_ok()
+}
+
+pub(super) fn options() -> Options {
+    serde_saphyr::options! {
+        // A commit such as 12e4567 looks like a number that is too large. Fields for text get it as it was written.
+        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
+        // The limits for nodes and bytes count what anchors expand to, however often each is used.
+        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
+    }
+}
+
+fn read_yaml<T: DeserializeOwned>(text: &str, options: Options) -> Result<T, String> {
+    let (message, place) = match parse_yaml(text, options) {
         Ok(value) => return Ok(value),
         Err(error) => error,
     };
@@ -45,16 +83,27 @@ pub(crate) fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     if let Some(line) = text.lines().position(|line| line.starts_with("-----BEGIN ")) {
         return Err(format!("indent every line of the key or certificate at line {}", line + 1));
     }
+    if let Some(line) = text.lines().position(has_api_version).filter(|_| message.starts_with("unknown ")) {
+        return Err(format!("{KUBERNETES} at line {}", line + 1));
+    }
+    if let Some(line) = text.lines().position(|line| line.starts_with("%YAML") || line.starts_with("%TAG")) {
+        return Err(format!("remove the directive (%YAML or %TAG) at line {}", line + 1));
+    }
     let cause = YAML.iter().find(|(said, _)| message.starts_with(said)).map_or(&*message, |(_, cause)| cause);
     let cause = cause.replace("unknown variant", "unknown value");
     let Some((line, column)) = place else { return Err(cause) };
-    let choices = message.starts_with("externally tagged").then(|| choices::<T>(text, line, column)).flatten();
-    Err(format!("{} at line {line}, column {column}", choices.unwrap_or(cause)))
+    let precise = match &*message {
+        "reference to unknown value" => unknown_anchor(text, line, column),
+        "expected mapping start" if is_list(text) => Some(format!("{SEPARATE}: expected a document, not a list")),
+        _ if message.starts_with("externally tagged") => choices::<T>(text, line, column),
+        _ => None,
+    };
+    Err(format!("{} at line {line}, column {column}", precise.unwrap_or(cause)))
 }
 
 /// An error is the message with its line and column.
-fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<T, (String, Option<(usize, usize)>)> {
-    serde_saphyr::from_str(text).map_err(|error: serde_saphyr::Error| {
+fn parse_yaml<T: DeserializeOwned>(text: &str, options: Options) -> Result<T, (String, Option<(usize, usize)>)> {
+    serde_saphyr::from_str_with_options(text, options).map_err(|error: serde_saphyr::Error| {
         let said = error.without_snippet().render_with_formatter(&UserMessageFormatter);
         let located = said.rsplit_once(" at line ").and_then(|(message, place)| {
             let (line, column) = place.split_once(", column ")?;
@@ -70,8 +119,25 @@ fn choices<T: DeserializeOwned>(text: &str, line: usize, column: usize) -> Optio
     let wrong = lines.get_mut(line.checked_sub(1)?)?;
     let (begin, _) = wrong.char_indices().nth(column.checked_sub(1)?)?;
     wrong.replace_range(begin..=begin + wrong[begin..].find(']')?, "x");
-    let (message, _) = parse_yaml::<T>(&lines.join("\n")).err()?;
+    let (message, _) = parse_yaml::<T>(&lines.join("\n"), options()).err()?;
     Some(format!("{}, not a list", message.split_once("`x`, ")?.1))
+}
+
+/// The error for `*NAME` at this place, unless only a pattern can begin like that.
+fn unknown_anchor(text: &str, line: usize, column: usize) -> Option<String> {
+    let after_star = text.lines().nth(line.checked_sub(1)?)?.chars().skip(column);
+    let name: String = after_star.take_while(|letter| !" \t,]}".contains(*letter)).take(ANCHOR_CHARS).collect();
+    let is_name = name.starts_with(char::is_alphanumeric)
+        && name.chars().all(|letter| letter.is_alphanumeric() || "_-".contains(letter));
+    is_name.then(|| format!("no anchor &{name} is defined earlier in this document: correct the name, or {STARS}"))
+}
+
+fn is_list(text: &str) -> bool {
+    parse_yaml::<Vec<IgnoredAny>>(text, options()).is_ok()
+}
+
+fn has_api_version(line: &str) -> bool {
+    line.starts_with("apiVersion:") || line.contains("\"apiVersion\"")
 }
 
 /// Text from web pages and chats has them. They only do harm in the indentation, and before a value.

@@ -68,7 +68,7 @@ fn accounts_and_quotas_are_listed_and_logins_leave_no_refusals() -> Result<()> {
 
 async fn accounts_are_listed(cluster: &Cluster, root: &Client) -> Result<()> {
     ensure!(!run(cluster, "robot add ci --group builders", true).await?.contains("auth = off"));
-    run(cluster, "robot token ci --expires 0s", true).await?;
+    run(cluster, "robot token ci --expires 1ms", true).await?;
     says(&run(cluster, "robot list", true).await?, &["ci builders expired 20", "never expires"])?;
     says(&page(root, "/ui/rules").await?, &["newest token expired 20"])?;
     says(&run(cluster, "user list", true).await?, &["root admins"])?;

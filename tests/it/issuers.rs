@@ -1,80 +1,27 @@
 //! Logins with tokens of others: a real OpenID Connect issuer, and ServiceAccounts of a real API server.
 
-use std::fs::{self, File};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use chaos_tests::client::{Client, Way, plain_http};
+use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::Cluster;
 use chaos_tests::image::Image;
+use chaos_tests::issuer::{self, Issuer};
 use chaos_tests::kubernetes::Kubernetes;
-use chaos_tests::process::{self, Signal};
-use chaos_tests::wait::until_ok;
+use chaos_tests::process::Signal;
+use chaos_tests::tools;
 use chaos_tests::webhooks::Files;
-use chaos_tests::{ports, tools};
 use futures::StreamExt as _;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::access::{on_protected_with, token};
-use crate::fixture::{RUNTIME, SOON};
+use crate::fixture::RUNTIME;
 
 const AUDIENCE: &str = "https://registry.example";
 
 /// How many tokens with an invented key are tried.
 const FORGED: usize = 10_000;
-
-/// The issuer of `tests/tools/issuer`. Dropping it ends it.
-struct Issuer {
-    url: String,
-    http: reqwest::Client,
-    process: Child,
-    folder: TempDir,
-}
-
-impl Issuer {
-    async fn start(program: PathBuf, tls: Option<&Files>) -> Result<Self> {
-        let (port, folder) = (ports::free(1)?[0], tempfile::tempdir()?);
-        let log = File::create(folder.path().join("log"))?;
-        let mut command = Command::new("node");
-        command.arg(program).arg(port.to_string()).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let (mut scheme, mut http) = ("http", plain_http(SOON));
-        if let Some(tls) = tls {
-            command.arg(&tls.cert).arg(&tls.key);
-            let authority = reqwest::Certificate::from_pem(&fs::read(&tls.authority)?)?;
-            (scheme, http) =
-                ("https", reqwest::Client::builder().no_proxy().timeout(SOON).tls_certs_only([authority]).build()?);
-        }
-        let process = process::spawn(command).context("node")?;
-        let issuer = Self { url: format!("{scheme}://127.0.0.1:{port}"), http, process, folder };
-        until_ok(SOON, "the issuer answers", async || issuer.token(AUDIENCE).await).await?;
-        Ok(issuer)
-    }
-
-    /// A token for `alice`.
-    async fn token(&self, audience: &str) -> Result<String> {
-        let form = format!("grant_type=client_credentials&resource={audience}");
-        let request = self.http.post(format!("{}/token", self.url)).basic_auth("alice", Some("secret"));
-        let request = request.header("content-type", "application/x-www-form-urlencoded").body(form);
-        let answer: Value = request.send().await?.error_for_status()?.json().await?;
-        Ok(answer["access_token"].as_str().context("a token")?.to_owned())
-    }
-
-    /// How often its keys were fetched.
-    fn fetches(&self) -> Result<usize> {
-        Ok(fs::read_to_string(self.folder.path().join("log"))?.matches("GET /jwks flotilla/").count())
-    }
-}
-
-impl Drop for Issuer {
-    fn drop(&mut self) {
-        // One that has ended by itself is as good.
-        let _ = process::send(&mut self.process, Signal::Kill);
-        let _ = self.process.wait();
-    }
-}
 
 /// Replaces the header and the claims of a token, and keeps its signature.
 fn forged(token: &str, header: &Value, change: impl FnOnce(&mut Value)) -> Result<String> {
@@ -87,7 +34,7 @@ fn forged(token: &str, header: &Value, change: impl FnOnce(&mut Value)) -> Resul
 
 #[test]
 fn tokens_of_an_issuer_are_passwords() -> Result<()> {
-    let Some([program]) = tools::find(["issuer/issuer.mjs"])? else { return Ok(()) };
+    let Some([program]) = tools::find([issuer::PROGRAM])? else { return Ok(()) };
     on_protected_with(&[], async |cluster, root| {
         let mut issuer = Issuer::start(program, None).await?;
         let documents = format!(
@@ -116,7 +63,7 @@ rules:
 
         refuses_forged_tokens(cluster, &issuer, &password).await?;
         // Known keys are enough for further logins.
-        process::send(&mut issuer.process, Signal::Stop)?;
+        issuer.send(Signal::Stop)?;
         let pull = token(&alice, &["repository:payments/app:pull"]).await?;
         let bearer = cluster.client().authorized(&format!("Bearer {pull}"));
         bearer.manifest("payments/app", "v1").await?.expect(&[200])?;
@@ -137,7 +84,7 @@ rules:
 
 #[test]
 fn an_issuer_may_have_a_private_authority() -> Result<()> {
-    let Some([program]) = tools::find(["issuer/issuer.mjs"])? else { return Ok(()) };
+    let Some([program]) = tools::find([issuer::PROGRAM])? else { return Ok(()) };
     on_protected_with(&[], async |cluster, root| {
         let folder = tempfile::tempdir()?;
         let (own, other) = (Files::make(&folder.path().join("own"))?, Files::make(&folder.path().join("other"))?);

@@ -16,6 +16,7 @@ mod chart;
 mod check_config;
 mod clients;
 mod cluster;
+mod command_line;
 mod commands;
 mod conformance;
 mod copies;

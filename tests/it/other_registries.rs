@@ -354,6 +354,11 @@ fn an_upstream_is_a_problem_until_it_answers_or_is_removed() -> Result<()> {
         views.lose(target, "upstream_failing").await?;
         causes(429, "upstream_limiting").await?;
         client.apply("kind: settings\n").await?;
-        views.lose(target, "upstream_limiting").await
+        views.lose(target, "upstream_limiting").await?;
+        let field = format!("credentials: '{}', fresh_for", target.folder().join("config.json").display());
+        client.apply(&settings(&proxy.url, "").replace("fresh_for", &field)).await?;
+        views.show(target, "upstream_failing", "the credentials for hub.example are unusable").await?;
+        credentials(target, "hub.example")?;
+        views.lose(target, "upstream_failing").await
     })
 }

@@ -62,6 +62,13 @@ fn limited(script: &str) -> Result<(Option<i32>, String)> {
 }
 
 #[test]
+fn tests_do_not_see_the_logins_of_whoever_runs_them() -> Result<()> {
+    let (_, said) = limited("echo $XDG_CONFIG_HOME $DOCKER_CONFIG")?;
+    ensure!(said.matches("/deps/sh.config").count() == 2, "{said}");
+    Ok(())
+}
+
+#[test]
 fn a_test_that_hangs_is_ended_and_named() -> Result<()> {
     for start in ["echo 'test a::b has been running for over 60 seconds'", "printf 'test a::b ... '"] {
         let (status, said) = limited(&format!("{start}; exec sleep 100"))?;

@@ -238,6 +238,22 @@ fn references_logins_and_names_are_read_as_they_were_meant() -> Result<()> {
         ensure!(!said.contains("warning"), "{said}");
         says(&refusal(cluster, "apply -f -", &rule("anonymous", "reg.example/a/**")).await?, &["write \"a/**\""])?;
 
+        let large = want(&alice, Method::PUT, "/api/v1/documents", &[], vec![b'#'; (1 << 20) + 1], &[413]).await?;
+        says(&large.text(), &["apply them in several parts"])?;
+        let large = vec![b' '; (4 << 20) + 1];
+        says(
+            &want(&alice, Method::PUT, "/v2/a/manifests/v1", &[], large, &[413]).await?.text(),
+            &["`max_manifest_size`"],
+        )?;
+        let explained = alice.get("/api/v1/admission/explain?image=oci://quay.io/a:v1&namespace=prod").await?;
+        ensure!(explained.json()["reference"] == "quay.io/a:v1", "{}", explained.text());
+
+        let rules = "[{name: commit, repositories: prod/**, tags: 12e4567}, {name: other, repositories: b, tags: v*}]";
+        alice.apply(&format!("kind: settings\nimmutable_tags: {rules}")).await?;
+        alice.push("prod/app", "12e4567", &image(), Way::Put).await?;
+        let page = alice.get("/ui/repositories/prod/app").await?.text();
+        ensure!(page.contains("<code>12e4567</code> (rule commit)") && !page.contains("rule other"), "{page}");
+
         for (command, said) in [
             ("get settings.yaml", "there is no document"),
             ("tag list reg.example/team/app", "leave out the name of the registry"),

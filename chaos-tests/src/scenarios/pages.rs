@@ -1,26 +1,20 @@
 //! The web pages in a real browser: a user finds an image, compares two tags, and sees a push on another node.
 
-use std::env;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use thirtyfour::prelude::ElementQueryable as _;
-use thirtyfour::{By, Capabilities, ChromiumLikeCapabilities as _, DesiredCapabilities, WebDriver};
+use thirtyfour::{By, WebDriver};
 
+use crate::browser::Driver;
 use crate::client::{Client, Way};
 use crate::cluster::{Cluster, Node, Options};
 use crate::fixture::{SOON, add};
 use crate::image::{Image, OCI_INDEX, OCI_MANIFEST, random_bytes};
-use crate::ports;
-use crate::process::Process;
-use crate::wait::until_ok;
-
-const DRIVER: &str = "chromedriver";
 
 /// The command that created each layer, and its size in KiB.
 type Layers = &'static [(&'static str, usize)];
@@ -68,31 +62,23 @@ rules:
 /// # Errors
 /// A page does not show what it should.
 pub async fn pages(screenshots: Option<&Path>) -> anyhow::Result<()> {
-    if Command::new(DRIVER).arg("--version").output().is_err() {
-        ensure!(env::var_os("CI").is_none(), "{DRIVER} is missing, and in CI no test may be skipped");
-        println!("skipped: {DRIVER} is missing");
-        return Ok(());
-    }
+    let Some(driver) = Driver::start()? else { return Ok(()) };
     let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await?;
-    let result = run(&cluster, screenshots).await;
+    let result = run(&cluster, &driver, screenshots).await;
     cluster.judged(result)
 }
 
-async fn run(cluster: &Cluster, screenshots: Option<&Path>) -> anyhow::Result<()> {
+async fn run(cluster: &Cluster, driver: &Driver, screenshots: Option<&Path>) -> anyhow::Result<()> {
     let password = fill(cluster).await?;
-    let port = ports::free(1)?[0];
-    let mut command = Command::new(DRIVER);
-    command.arg(format!("--port={port}")).arg("--silent");
-    let _driver = Process::start(command)?;
-    let browser = Browser { port, password };
-    let window = browser.open(1440, false).await?;
+    let browser = Browser { password };
+    let window = driver.open(1440, false).await?;
     let result = click_through(cluster, &browser, &window).await;
     window.quit().await?;
     result?;
     if let Some(folder) = screenshots {
         fs::create_dir_all(folder)?;
         for (width, is_dark) in [(1440, false), (1440, true), (390, false), (390, true)] {
-            let window = browser.open(width, is_dark).await?;
+            let window = driver.open(width, is_dark).await?;
             let result = photograph(cluster.node(0), &browser, &window, folder, width, is_dark).await;
             window.quit().await?;
             result?;
@@ -152,31 +138,20 @@ async fn push(client: &Client, repository: &str, version: &str, content: Vec<(&s
 }
 
 struct Browser {
-    port: u16,
     password: String,
 }
 
 impl Browser {
-    async fn open(&self, width: u32, is_dark: bool) -> anyhow::Result<WebDriver> {
-        let mut options = DesiredCapabilities::chrome();
-        for argument in ["--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--hide-scrollbars"] {
-            options.add_arg(argument)?;
-        }
-        options.add_arg(&format!("--blink-settings=preferredColorScheme={}", u8::from(!is_dark)))?;
-        let is_phone = width < 500;
-        let metrics =
-            json!({"width": width, "height": if is_phone { 2400 } else { 900 }, "pixelRatio": 2, "mobile": is_phone});
-        options.add_experimental_option("mobileEmulation", json!({"deviceMetrics": metrics}))?;
-        let (address, options) = (format!("http://127.0.0.1:{}", self.port), Capabilities::from(options));
-        until_ok(SOON, "the browser starts", async || Ok(WebDriver::new(&address, options.clone()).await?)).await
-    }
-
     /// Logs in to a node.
     async fn log_in(&self, window: &WebDriver, node: &Node) -> anyhow::Result<()> {
-        let address = node.url.replace("http://", &format!("http://alice:{}@", self.password));
-        window.goto(format!("{address}/login")).await?;
-        // Scripts cannot load anything from an address that contains a password.
-        Ok(window.goto(&node.url).await?)
+        window.goto(format!("{}/login", node.url)).await?;
+        // Browsers send a cookie to all ports of a host, so the session of another node counts here.
+        if let Some(name) = window.find_all(By::Name("name")).await?.first() {
+            name.send_keys("alice").await?;
+            window.find(By::Name("password")).await?.send_keys(format!("{}\n", self.password)).await?;
+        }
+        window.query(By::LinkText("user:alice")).first().await?;
+        Ok(())
     }
 }
 

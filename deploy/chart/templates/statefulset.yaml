@@ -196,6 +196,11 @@ spec:
               mountPath: /etc/flotilla/upstreams
               readOnly: true
             {{- end }}
+            {{- if (.Values.secretFiles).issuers }}
+            - name: issuer-secrets
+              mountPath: /etc/flotilla/secrets/issuers
+              readOnly: true
+            {{- end }}
             {{- if include "flotilla.caBundle" . }}
             - name: ca-bundle
               mountPath: /etc/flotilla/ca-bundle
@@ -226,6 +231,14 @@ spec:
             secretName: {{ . }}
             defaultMode: 288
             items: [{key: .dockerconfigjson, path: config.json}]
+        {{- end }}
+        {{- with (.Values.secretFiles).issuers }}
+        - name: issuer-secrets
+          secret:
+            secretName: {{ . }}
+            defaultMode: 288
+            # Without it, only single sign-on fails.
+            optional: true
         {{- end }}
         {{- with include "flotilla.caBundle" . }}
         - name: ca-bundle

@@ -7,7 +7,7 @@
 //! A node has only joined for certain once it has applied the entry that adds it. Until then, it asks again whenever a
 //! member does not know it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -205,16 +205,20 @@ impl Consensus {
             return Ok(());
         }
         let (own, client) = (self.node_id(), self.client());
-        // These calls name ids, so only the cluster from which the log came can answer them.
-        let asked = self.other_members().into_iter().map(async |(id, address)| {
-            let pong: Pong = client.call(&address, Some(id), Call::Ping, &own, ASK_LIMIT).await.ok()?;
-            Some((pong, address))
+        let members = self.other_members();
+        // If the members have moved since, only the configuration has their addresses.
+        let mut addresses: BTreeSet<&String> = members.iter().map(|(_, address)| address).collect();
+        addresses.extend(self.options().peers.iter().filter(|_| !members.is_empty()));
+        let asked = addresses.into_iter().map(async |address| {
+            let pong: Pong = client.call(address, None, Call::Ping, &own, ASK_LIMIT).await.ok()?;
+            // Only the cluster from which the log came has these ids.
+            members.iter().any(|(id, _)| *id == pong.id).then_some((pong, address))
         });
         let newest = join_all(asked).await.into_iter().flatten().max_by_key(|(pong, _)| pong.applied_index);
         let Some((pong, address)) = newest.filter(|(pong, _)| !pong.knows_caller) else { return Ok(()) };
-        match client.call(&address, Some(pong.id), Call::Identity, &(), ASK_LIMIT).await {
+        match client.call(address, Some(pong.id), Call::Identity, &(), ASK_LIMIT).await {
             Ok(Identity { cluster_id: Some(cluster_id), .. }) if !self.is_member() => {
-                self.join(&address, cluster_id).await
+                self.join(address, cluster_id).await
             }
             _ => Ok(()),
         }

@@ -113,6 +113,9 @@ impl Consensus {
     /// What the operator has to do first.
     pub async fn confirm_move(&self) -> Result<Vec<NodeRecord>, String> {
         let logged = self.raft().metrics().borrow_watched().membership_config.clone();
+        if logged.voter_ids().next().is_none() {
+            return Err("this node belongs to no cluster yet, so it has no move to confirm: ask a member".to_owned());
+        }
         let running = self.running_members().await;
         for (id, former) in logged.nodes() {
             let Some(record) = running.get(id) else { continue };

@@ -20,6 +20,8 @@ struct Before {
     removed: BTreeSet<Id>,
     /// Nodes that have applied nothing since they started.
     restarted: BTreeSet<Id>,
+    /// Nodes whose disks were copied.
+    copied: BTreeSet<Id>,
     down: BTreeSet<Id>,
     /// For each removal: the nodes that have been down ever since it was first asked for.
     down_during: BTreeMap<Id, BTreeSet<Id>>,
@@ -55,6 +57,8 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
                 let known = before.highest.entry(*node).or_default();
                 *known = (*known).max(*highest);
             }
+            // The copy may lack what its original has applied, as a disk does after a power cut.
+            Event::TwinStarted(node) => drop(before.copied.insert(*node)),
             Event::Down(node) | Event::Exited { node, .. } => drop(before.down.insert(*node)),
             Event::Applied { node, revision, .. } => {
                 before.applied.insert(*node, *revision);
@@ -103,7 +107,7 @@ impl Before {
         if let Some(node) = self.members.all().difference(&next.all()).find(|node| !self.leaving.contains(node)) {
             return broken(self.now_ms, "I25: no member is removed unasked", format!("{node} is removed"));
         }
-        if let Some(node) = next.all().intersection(&self.removed).next() {
+        if let Some(node) = next.all().intersection(&self.removed).find(|node| !self.copied.contains(node)) {
             return broken(
                 self.now_ms,
                 "I12: a member that was removed does not return",

@@ -18,7 +18,8 @@ use super::layout::{
     BLOB, BLOCKED_TAGS, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, INDEX, Index, LOST,
     LOST_MANIFESTS, OCI_INDEX, PART, REVISION,
 };
-use super::prune::Prune;
+use super::list::ListExports;
+use super::prune::{Prune, prune};
 use super::store::Archive;
 use super::verify::Verify;
 use crate::api::blocks::BlockedTags;
@@ -26,7 +27,7 @@ use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, Node};
 use crate::cli::documents;
 use crate::cli::input;
-use crate::cli::output::{complain, counted, say};
+use crate::cli::output::{Format, complain, counted, say};
 use crate::documents::block::Block;
 use crate::timestamp::{now, rfc3339};
 use images::{Contents, Listing, ManifestTarget};
@@ -51,7 +52,7 @@ const ATTEMPTS: usize = 5;
 /// For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, unless it is Amazon's,
 /// AWS_ENDPOINT_URL.
 ///
-/// Exit status: 0 if the export is complete, 3 if the registry has lost some images, 1 if it failed.
+/// Exit status: 0 if the export is complete, 3 if the registry has lost some images, 1 or 4 if it failed.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(in crate::cli) struct Export {
@@ -80,11 +81,15 @@ pub(in crate::cli) struct Export {
     keep: Option<u32>,
 
     #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
     node: Node,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum ExportCommand {
+    List(ListExports),
     Prune(Prune),
     Verify(Verify),
 }
@@ -109,6 +114,7 @@ impl Export {
     pub(in crate::cli) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match &self.command {
+                Some(ExportCommand::List(list)) => list.run().await.map(|()| ExitCode::SUCCESS),
                 Some(ExportCommand::Prune(prune)) => prune.run().await.map(|()| ExitCode::SUCCESS),
                 Some(ExportCommand::Verify(verify)) => verify.run().await,
                 None => self.export().await,
@@ -278,18 +284,29 @@ impl Export {
         earlier: Option<Listing>,
         cluster: &str,
     ) -> anyhow::Result<ExitCode> {
-        let blobs = counted(listing.blobs.len() - lost_blobs.len(), "blob");
-        let summary = format!("Exported revision {} with {blobs}; wrote {}.", listing.revision, ByteSize(size_bytes));
+        let (revision, blobs) = (listing.revision, listing.blobs.len() - lost_blobs.len());
         let lost = listing.lost.iter().map(|(_, digest)| *digest).chain(lost_blobs).collect::<HashSet<_>>().len();
         // An import changes a tag only if it points at an image of an earlier export.
         if let Some(earlier) = earlier {
             put_index(archive, earlier, ELSEWHERE, cluster, 0).await?;
         }
         put_index(archive, listing, &self.repository, cluster, lost).await?;
-        say(summary);
-        if let Some(keep) = self.keep {
-            Prune { archive: archive.to_string(), keep }.run().await?;
-        }
+        say(format_args!(
+            "Exported revision {revision} with {}; wrote {}.",
+            counted(blobs, "blob"),
+            ByteSize(size_bytes)
+        ));
+        let pruned = match self.keep {
+            Some(keep) => Some(prune(archive, keep).await?),
+            None => None,
+        };
+        self.format.report(&serde_json::json!({
+            "revision": revision,
+            "blobs": blobs,
+            "written_bytes": size_bytes,
+            "lost": lost,
+            "pruned": pruned,
+        }))?;
         if lost == 0 {
             return Ok(ExitCode::SUCCESS);
         }

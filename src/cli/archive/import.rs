@@ -6,12 +6,10 @@ mod present;
 mod provider;
 mod tags;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -27,12 +25,13 @@ use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 
 use super::holdings::elsewhere;
 use super::inventory::{ImageKey, Inventory, Parts};
-use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index, REVISION};
+use super::layout::{BLOB, BLOCKS, DOCUMENTS, Descriptor, Destination, EXPORTS, INDEX, Index};
 use super::missing::Missing;
 use super::other_registry::{OtherRegistry, REFERRERS_MAX};
 use super::store::Archive;
 use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::output::{complain, counted, say};
+use crate::cli::progress::{Amount, ProgressBar};
 use crate::image::{Descent, Manifest, is_index};
 use crate::oci::restore::Restore;
 use crate::remote::RemoteReferrer;
@@ -44,9 +43,6 @@ pub(in crate::cli) use options::Import;
 
 /// How many images are pushed at a time.
 const PUSHES: usize = 8;
-
-/// How often a long import reports its progress.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// What an import needs to know about its source.
 struct ImportSource {
@@ -141,17 +137,24 @@ impl Import {
         let missing = Missing::default();
         let done = self.import_all(&missing).await;
         missing.print();
-        let Changed { conflicts, .. } = done?;
+        let (manifests, Changed { count, conflicts }) = done?;
         conflicts.iter().for_each(complain);
         if !conflicts.is_empty() {
             let were = if conflicts.len() == 1 { "was" } else { "were" };
             let conflicts = counted(conflicts.len(), "tag");
             complain(format_args!("{conflicts} {were} not changed. Use --overwrite to change such tags"));
         }
+        self.format.report(&serde_json::json!({
+            "manifests": manifests,
+            "changed_tags": count,
+            "conflicts": conflicts,
+            "complete": missing.is_empty(),
+        }))?;
         Ok(if conflicts.is_empty() && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    async fn import_all(&self, missing: &Missing) -> anyhow::Result<Changed> {
+    /// Returns how many manifests were imported, and what became of the tags.
+    async fn import_all(&self, missing: &Missing) -> anyhow::Result<(usize, Changed)> {
         let is_registry = self.archive.starts_with("http://") || self.archive.starts_with("https://");
         let mut export = None;
         let (provider, found) = match is_registry {
@@ -221,16 +224,16 @@ impl Import {
         let tags = tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None));
         let images = images.into_iter().map(|(to, image)| (to, Some(image))).chain(tags).collect();
         let images = self.copy_all(&source, &registry, images).await;
-        let imported = counted(registry.imported.lock().len(), "manifest");
+        let imported = registry.imported.lock().len();
         let fetched = source.export.is_some().then(|| registry.fetched.into_inner());
         let changed = self.change_tags(&source.provider, images, fetched).await?;
-        say(format_args!("Imported {imported}; changed {}.", counted(changed.count, "tag")));
+        say(format_args!("Imported {}; changed {}.", counted(imported, "manifest"), counted(changed.count, "tag")));
         for document in documents {
             if let Provider::Archive(archive, _) = &source.provider {
                 self.apply_documents(archive, &document).await?;
             }
         }
-        Ok(changed)
+        Ok((imported, changed))
     }
 
     /// Copies images, unless the registry has them. Returns those that are complete.
@@ -243,7 +246,7 @@ impl Import {
         registry: &Present,
         images: Vec<(Destination, Option<Descriptor>)>,
     ) -> Vec<(Destination, Descriptor)> {
-        let (total, reported) = (images.len(), &Cell::new(Instant::now()));
+        let progress = ProgressBar::start("imported", Amount::Images(images.len() as u64));
         let outcomes = &Mutex::new(BTreeMap::new());
         let copies = stream::iter(images).enumerate().map(|(number, (to, image))| async move {
             let image = match (image, &source.provider, &to.tag) {
@@ -264,13 +267,7 @@ impl Import {
             }
             Some((number, (to, image)))
         });
-        let copies = copies.buffer_unordered(PUSHES).enumerate().filter_map(|(done, image)| {
-            if reported.get().elapsed() > REPORT_EVERY {
-                complain(format_args!("{} of {} done", done + 1, counted(total, "image")));
-                reported.set(Instant::now());
-            }
-            future::ready(image)
-        });
+        let copies = copies.buffer_unordered(PUSHES).inspect(|_| progress.add(1)).filter_map(future::ready);
         let images: BTreeMap<_, _> = copies.collect().await;
 
         let (outcomes, mut failed) = (outcomes.lock(), BTreeMap::<_, (_, Vec<&str>)>::new());
@@ -350,15 +347,13 @@ impl Import {
             );
         }
         let Some(revision) = self.revision else { return archive.get(INDEX).await };
-        let mut others = Vec::new();
         for export in archive.list(EXPORTS).await? {
             let index: Index = archive.get(export.location.as_ref()).await?;
-            match index.annotations.get(REVISION) {
-                Some(found) if *found == revision.to_string() => return Ok(index),
-                other => others.extend(other.cloned()),
+            if index.revision() == Some(revision) {
+                return Ok(index);
             }
         }
-        bail!("{archive} has no export of revision {revision}; it has [{}]", others.join(", "))
+        bail!("{archive} has no export of revision {revision}; `flotilla export list {archive}` prints all")
     }
 
     /// Where an image belongs.

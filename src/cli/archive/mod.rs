@@ -8,6 +8,7 @@ mod holdings;
 mod import;
 mod inventory;
 mod layout;
+mod list;
 mod listing;
 mod missing;
 mod other_registry;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -18,11 +19,13 @@ use serde::de::DeserializeOwned;
 
 use super::layout::Descriptor;
 use super::missing::Missing;
-use crate::cli::api::{self, Failure, GaveUp, PATIENCE};
+use crate::cli::api::{self, Failure, GaveUp, NoAnswer, PATIENCE};
 use crate::documents::upstreams::Upstream;
 use crate::image::is_index;
 use crate::oci::extract::Reference;
-use crate::remote::{Observed, Paged, RemoteClient, RemoteError, RemoteManifest, RemoteReferrer, RemoteRepository};
+use crate::remote::{
+    Fault, Observed, Paged, RemoteClient, RemoteError, RemoteManifest, RemoteReferrer, RemoteRepository,
+};
 use crate::values::credentials::DockerConfig;
 
 /// How many repositories are listed at a time.
@@ -56,6 +59,8 @@ pub(super) struct OtherRegistry {
     missing: Missing,
     /// When it last had what was asked for.
     provided: Mutex<Instant>,
+    /// Whether a connection to it has ever succeeded. Until then, the URL may be mistyped, and waiting would be in vain.
+    was_reached: AtomicBool,
     /// Why it is no longer asked for referrers. GHCR limits these requests separately, so images are still copied.
     referrers_limit: OnceLock<RemoteError>,
 }
@@ -82,6 +87,7 @@ impl OtherRegistry {
             manifests: Mutex::default(),
             missing,
             provided: Mutex::new(Instant::now()),
+            was_reached: AtomicBool::new(false),
             referrers_limit: OnceLock::new(),
         })
     }
@@ -106,6 +112,7 @@ impl OtherRegistry {
                 .await;
             repositories = names;
             match self.judged(None, listed).await.context("cannot list _catalog") {
+                Err(error) if error.is::<NoAnswer>() => return Err(error),
                 Err(error) if repositories.is_empty() && error.is::<GaveUp>() => return Err(error),
                 Err(error) if repositories.is_empty() => {
                     bail!("{error:#}. If {self} does not list its repositories, name one with --repository")
@@ -285,7 +292,14 @@ impl OtherRegistry {
         let mut failing_since = None;
         api::patiently(async || {
             self.missing.check_end().map_err(Failure::Final)?;
-            let error = match request().await {
+            let result = request().await;
+            match &result {
+                Err(error) if error.fault() == Fault::Node && !self.was_reached.load(Ordering::Relaxed) => {
+                    return Err(Failure::Final(NoAnswer(error.to_string()).into()));
+                }
+                _ => self.was_reached.store(true, Ordering::Relaxed),
+            }
+            let error = match result {
                 Ok(answer) => {
                     *self.provided.lock() = Instant::now();
                     return Ok(answer);

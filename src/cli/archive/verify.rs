@@ -1,16 +1,18 @@
 //! `flotilla export verify`: reads an archive to find damage before it is needed.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
 use flotilla_storage::{Digest, Hasher};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::json;
 
 use super::holdings::Holdings;
 use super::layout::{EXPORTS, INDEX, Index};
 use super::store::Archive;
-use crate::cli::output::{complain, counted, say};
+use crate::cli::output::{Format, complain, counted, say};
+use crate::cli::progress::{Amount, ProgressBar};
 
 /// How many blobs are read at a time.
 const READS: usize = 4;
@@ -25,6 +27,9 @@ const NAMED_MAX: usize = 20;
 pub(super) struct Verify {
     /// A directory, or s3://BUCKET/PREFIX
     archive: String,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 impl Verify {
@@ -32,10 +37,11 @@ impl Verify {
         let archive = &Archive::open(&self.archive)?;
         let mut blobs = archive.blobs().await?;
         let count = blobs.len();
-        let read = |digest: Digest| async move { (digest, is_intact(archive, &digest).await) };
+        let progress = ProgressBar::start("verified", Amount::Bytes(blobs.values().map(|blob| blob.size).sum()));
+        let read = async |digest: Digest| (digest, is_intact(archive, &digest, &progress).await);
         let digests: Vec<_> = blobs.keys().copied().collect();
         let mut found = stream::iter(digests).map(read).buffer_unordered(READS);
-        let (mut damaged, mut unreadable) = (HashSet::new(), HashSet::new());
+        let (mut damaged, mut unreadable) = (BTreeSet::new(), BTreeSet::new());
         while let Some((digest, is_intact)) = found.next().await {
             match is_intact {
                 Ok(true) => continue,
@@ -53,6 +59,8 @@ impl Verify {
             }
             blobs.remove(&digest);
         }
+        drop(found);
+        drop(progress);
 
         let exports = archive.list(EXPORTS).await?;
         let mut holdings = Holdings::of(archive, blobs.into_keys().collect()).await?;
@@ -66,6 +74,8 @@ impl Verify {
             }
         }
         missing.retain(|digest| !damaged.contains(digest) && !unreadable.contains(digest));
+        let result = json!({ "blobs": count, "damaged": damaged, "missing": missing, "unreadable": unreadable });
+        self.format.report(&result)?;
         let (missing_count, damaged, unreadable) = (missing.len(), damaged.len(), unreadable.len());
         say(format_args!("Read {}; {damaged} damaged, {missing_count} missing.", counted(count, "blob")));
         missing.iter().take(NAMED_MAX).for_each(|digest| complain(format_args!("{archive} lacks {digest}")));
@@ -90,11 +100,12 @@ impl Verify {
     }
 }
 
-async fn is_intact(archive: &Archive, digest: &Digest) -> anyhow::Result<bool> {
+async fn is_intact(archive: &Archive, digest: &Digest, progress: &ProgressBar) -> anyhow::Result<bool> {
     let (mut hasher, mut pieces) = (Hasher::new(digest.algorithm()), archive.blob(digest).await?);
     let unreadable = |error| anyhow!("cannot read the blob {digest} in {archive}: {error}");
     while let Some(piece) = pieces.try_next().await.map_err(unreadable)? {
         hasher.update(&piece);
+        progress.add(piece.len() as u64);
     }
     Ok(hasher.finish() == *digest)
 }

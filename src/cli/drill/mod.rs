@@ -26,7 +26,7 @@ use anyhow::{Context as _, bail, ensure};
 use self::failover::Mode;
 use self::objectives::Objective;
 use super::api::Node;
-use super::output::{complain, say_lines};
+use super::output::{complain, say_json, say_lines};
 
 /// Exit status if the drill could not be run.
 const EXIT_NOT_RUN: u8 = 2;
@@ -104,7 +104,11 @@ impl Drill {
         let order = run::Order { mode, command: self.command, duration: self.duration, objectives };
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let report = runtime.block_on(run::run(&self.node, &order))?;
-        say_lines(if self.json { serde_json::to_string_pretty(&report)? } else { report.to_string() }.trim_end());
+        if self.json {
+            say_json(&report)?;
+        } else {
+            say_lines(report.to_string().trim_end());
+        }
         Ok(if report.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }

@@ -218,7 +218,8 @@ impl<'a> Config<'a> {
         let text = text::decode(&durable_file::read(path)?.unwrap_or_default()).with_context(|| shown.to_string())?;
         let mut providers = Vec::new();
         if !text.trim().is_empty() {
-            let found: Value = syntax::yaml(&text).map_err(|reason| anyhow!("cannot parse {shown}: {reason}"))?;
+            let found: Value =
+                syntax::strict_yaml(&text).map_err(|reason| anyhow!("cannot parse {shown}: {reason}"))?;
             let is_list = found["providers"].is_array() || found["providers"].is_null();
             ensure!(
                 found["kind"] == KIND && found["apiVersion"] == CONFIG_VERSION && is_list,

@@ -7,6 +7,7 @@ use crate::admission::explain::{
 };
 use crate::cli::api::Query;
 use crate::documents::image_reference::without_scheme;
+use crate::escape;
 
 const OTHER_HOST: &str = "no image here has this name. If it should, add its host to registry_names in the settings";
 
@@ -84,7 +85,7 @@ impl Explain {
 
     /// Whether the image may run, with the first objection if there is one.
     fn verdict(&self, explanation: &Explanation) -> String {
-        let Self { image, namespace, .. } = self;
+        let (image, namespace) = (escape::line(&self.image), &self.namespace);
         if let Some(refusal) = &explanation.refusal {
             return format!("{image} may not run in namespace {namespace}: no decision is possible, because {refusal}");
         }

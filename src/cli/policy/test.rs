@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::admission::cases::{Case, RESPONSE};
-use crate::cli::output::{say, say_lines};
+use crate::cli::output::{Format, say, say_lines};
 
 /// Run test cases: directories with policy.yaml, state.txt, request.json and the expected response.json. Needs no node.
 #[derive(Debug, clap::Args)]
@@ -20,22 +20,30 @@ pub(in crate::cli) struct Test {
     /// Write response.json where it is missing or differs. Review what changed before you rely on it
     #[arg(long)]
     update: bool,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 impl Test {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let folders = case_folders(&self.folder)?;
-        let mut failed = 0;
+        let (mut failed, mut cases) = (0, Vec::new());
         for (name, folder) in &folders {
             match played(folder, self.update) {
-                Ok(result) => say(format_args!("{result:8}{name}")),
+                Ok(result) => {
+                    say(format_args!("{result:8}{name}"));
+                    cases.push(json!({ "name": name, "result": result }));
+                }
                 Err(error) => {
                     say_lines(format_args!("FAILED  {name}: {error:#}"));
+                    cases.push(json!({ "name": name, "result": "failed", "reason": format!("{error:#}") }));
                     failed += 1;
                 }
             }
         }
         say(format_args!("test cases: {}, failed: {failed}", folders.len()));
+        self.format.report(&json!({ "cases": cases, "failed": failed }))?;
         Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }

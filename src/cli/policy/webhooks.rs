@@ -8,7 +8,7 @@ use reqwest::Url;
 use crate::admission::configuration::{Target, configurations};
 use crate::cli::api::Node;
 use crate::cli::documents::texts;
-use crate::cli::output::say_lines;
+use crate::cli::output::{Format, say_lines};
 use crate::documents::settings::Settings;
 use crate::documents::yaml;
 use crate::values::pem;
@@ -45,6 +45,9 @@ pub(in crate::cli) struct Webhooks {
     webhook_url: Option<Url>,
 
     #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
     node: Node,
 }
 
@@ -66,9 +69,13 @@ impl Webhooks {
         let settings = texts(&self.node, Some("settings"), None).await?.pop();
         let settings: Settings = settings.map_or_else(|| Ok(Settings::default()), |text| yaml(&text))?;
         let url = self.webhook_url.map(String::from);
-        let Self { namespace, excluded, service, port, .. } = self;
+        let Self { namespace, excluded, service, port, format, .. } = self;
         let target = Target { namespace, excluded, service, port, url, authority };
         let (mutating, validating) = configurations(&target, settings.workloads.keys().map(String::as_str));
+        if format.is_json() {
+            let items = (mutating, validating);
+            return format.report(&serde_json::json!({ "apiVersion": "v1", "kind": "List", "items": items }));
+        }
         let documents = [serde_saphyr::to_string(&mutating)?, serde_saphyr::to_string(&validating)?];
         say_lines(documents.map(|document| document.trim_end().to_owned()).join("\n---\n"));
         Ok(())

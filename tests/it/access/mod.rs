@@ -3,6 +3,9 @@
 mod hidden;
 mod https;
 mod records;
+mod self_service;
+mod sign_on;
+mod visitor;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -40,7 +43,10 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("PATCH", "/v2/{repository}/blobs/uploads/{id}", "push"),
     ("PUT", "/v2/{repository}/blobs/uploads/{id}", "push"),
     ("DELETE", "/v2/{repository}/blobs/uploads/{id}", "push"),
-    ("GET", "/api/v1/access/explain", "audit"),
+    ("GET", "/api/v1/account", "login"),
+    ("PUT", "/api/v1/account/password", "login"),
+    ("POST", "/api/v1/revocations", "admin"),
+    ("GET", "/api/v1/access/explain", "login"),
     ("GET", "/api/v1/admission/explain", "audit"),
     ("GET", "/api/v1/audit", "audit"),
     ("GET", "/api/v1/blocks/plan", "admin"),
@@ -61,8 +67,9 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/api/v1/gc/run", "admin"),
     ("GET", "/api/v1/gc/blobs/{digest}", "audit"),
     ("GET", "/api/v1/retention/plan", "audit"),
+    ("POST", "/api/v1/retention/preview", "admin"),
     ("POST", "/api/v1/retention/run", "admin"),
-    ("GET", "/api/v1/repositories", "audit"),
+    ("GET", "/api/v1/repositories", "login"),
     ("DELETE", "/api/v1/repositories/{repository}", "manage"),
     ("GET", "/api/v1/documents", "audit"),
     ("PUT", "/api/v1/documents", "admin"),
@@ -175,7 +182,7 @@ fn every_route_wants_its_permission_from_every_kind_of_client() -> Result<()> {
                 let is_right = match *needed {
                     "open" => reply.status != 401 && reply.status != 403,
                     _ if *name == "anonymous" => reply.status == 401 && challenge(&reply)?.starts_with("Bearer realm="),
-                    "login" => reply.status == 200,
+                    "login" => [200, 400].contains(&reply.status),
                     needed if may.contains(&needed) => reply.status != 401 && reply.status != 403,
                     _ => reply.status == 403,
                 };

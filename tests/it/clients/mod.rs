@@ -16,7 +16,7 @@ use chaos_tests::balancer::Balancer;
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::fixture::add;
 use chaos_tests::process::{self, Signal};
-use chaos_tests::wait;
+use chaos_tests::{scenarios, wait};
 use tokio::sync::Mutex;
 
 use stores::{Dockerd, Stores, push_arguments, search_path, with};
@@ -37,14 +37,14 @@ async fn every_client_pushes_to_one_node_and_pulls_from_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_client_logs_in_pushes_and_pulls_through_a_balancer_without_affinity() {
+async fn every_client_logs_in_with_a_token_from_the_browser_through_a_balancer_without_affinity() {
     let _turn = ONE_AT_A_TIME.lock().await;
-    let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await.expect("a cluster of three");
-    let balancer = Balancer::start(&cluster.urls()).await.expect("a balancer");
-    let password = add(&cluster, &["user", "add", "alice", "--admin"]).await.expect("an account");
-    let pulls = every_client(vec![balancer.url.clone()], Some(format!("alice:{password}"))).await;
-    let pulls = cluster.judged(pulls).expect("every client gets back what it pushed");
-    println!("{pulls} pulls, every digest as pushed");
+    let pushed = scenarios::sign_on(async |url, name, token| {
+        let pulls = every_client(vec![url.to_owned()], Some(format!("{name}:{token}"))).await?;
+        println!("{pulls} pulls, every digest as pushed");
+        Ok(())
+    });
+    pushed.await.expect("every client gets back what it pushed");
 }
 
 /// The leader is killed in the middle of each client's push, and nobody helps the client. Its requests and logins go in

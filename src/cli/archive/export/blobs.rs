@@ -2,11 +2,9 @@
 
 use std::collections::HashSet;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
-use bytesize::ByteSize;
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
@@ -16,15 +14,13 @@ use crate::cli::api::{self, Failure, Node};
 use crate::cli::archive::listing::AWAY_MAX;
 use crate::cli::archive::store::Archive;
 use crate::cli::output::complain;
+use crate::cli::progress::{Amount, ProgressBar};
 
 /// How many blobs are copied at a time.
 const COPIES: usize = 8;
 
 /// After this time without data, the connection is considered lost.
 const SILENCE: Duration = Duration::from_secs(60);
-
-/// How often the progress is shown.
-const PROGRESS: Duration = Duration::from_secs(5);
 
 /// The result of copying a blob.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,7 +39,7 @@ pub(super) async fn copy(
     blobs: Vec<(&Digest, &(RepositoryName, u64))>,
     bytes: u64,
 ) -> anyhow::Result<Option<HashSet<Digest>>> {
-    let (copied, missing_since) = (AtomicU64::new(0), OnceLock::new());
+    let (copied, missing_since) = (ProgressBar::start("copied", Amount::Bytes(bytes)), OnceLock::new());
     let copy = |(digest, blob): (&Digest, &(RepositoryName, u64))| {
         let (digest, blob, copied, missing_since) = (*digest, blob.clone(), &copied, &missing_since);
         async move { Ok((digest, copy_blob(node, archive, &blob, &digest, copied, missing_since).await?)) }
@@ -61,17 +57,7 @@ pub(super) async fn copy(
             future::ready(anyhow::Ok(lost))
         },
     );
-    let mut all = std::pin::pin!(all);
-    loop {
-        tokio::select! {
-            all = &mut all => return all,
-            () = tokio::time::sleep(PROGRESS) => {
-                // A blob that is tried again counts twice.
-                let copied = ByteSize(copied.load(Ordering::Relaxed).min(bytes));
-                complain(format_args!("copied {copied} of {}", ByteSize(bytes)));
-            }
-        }
-    }
+    all.await
 }
 
 /// Copies a blob to the archive. Waits once for nodes that may only be restarting.
@@ -80,7 +66,7 @@ async fn copy_blob(
     archive: &Archive,
     (repository, size): &(RepositoryName, u64),
     digest: &Digest,
-    copied: &AtomicU64,
+    copied: &ProgressBar,
     missing_since: &OnceLock<Instant>,
 ) -> anyhow::Result<Copied> {
     let path = format!("/v2/{repository}/blobs/{digest}");
@@ -103,7 +89,7 @@ async fn copy_blob(
         let pieces = api::succeeded(answer).await?.bytes_stream();
         let pieces = tokio_stream::StreamExt::timeout(pieces, SILENCE).map(|piece| {
             let piece = piece.context("the node stopped sending")?.map_err(reqwest::Error::without_url)?;
-            copied.fetch_add(piece.len() as u64, Ordering::Relaxed);
+            copied.add(piece.len() as u64);
             anyhow::Ok(piece)
         });
         archive.put_blob(digest, *size, pieces).await?;

@@ -6,6 +6,8 @@ use flotilla_raft::RepositoryName;
 
 use crate::cli::api::Node;
 use crate::cli::input;
+use crate::cli::output::Format;
+use crate::documents::image_reference::without_scheme;
 
 /// Push the images of an archive, of any other OCI image layout, or of another registry.
 ///
@@ -15,7 +17,7 @@ use crate::cli::input;
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Import {
     /// A directory, s3://BUCKET/PREFIX, or the URL of a registry
-    #[arg(value_name = "SOURCE")]
+    #[arg(value_name = "SOURCE", value_parser = source)]
     pub(super) archive: String,
 
     /// Only import repositories that match this glob, such as team/**
@@ -26,12 +28,12 @@ pub(in crate::cli) struct Import {
     #[arg(long, value_name = "FILE")]
     pub(super) credentials: Option<PathBuf>,
 
-    /// Import the export with this revision; default: the newest one
+    /// Import the export with this revision, as `flotilla export list` prints it; default: the newest one
     #[arg(long, value_name = "REVISION")]
     pub(super) revision: Option<u64>,
 
     /// Import into this repository. Required if the names in the archive are only tags
-    #[arg(long, value_name = "REPOSITORY")]
+    #[arg(long, value_name = "REPOSITORY", value_parser = input::repository)]
     pub(super) into: Option<RepositoryName>,
 
     /// Also change tags that point at other images
@@ -47,5 +49,15 @@ pub(in crate::cli) struct Import {
     pub(super) everything: bool,
 
     #[command(flatten)]
+    pub(super) format: Format,
+
+    #[command(flatten)]
     pub(super) node: Node,
+}
+
+fn source(text: &str) -> Result<String, &'static str> {
+    if without_scheme(text) != text {
+        return Err("name the registry and the repository apart: `flotilla import https://HOST --repository NAME`");
+    }
+    Ok(text.to_owned())
 }

@@ -8,11 +8,13 @@ use bytes::Bytes;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
+use reqwest::Method;
 
 use super::options::Import;
 use super::provider::Provider;
 use crate::api::images::{ImageManifest, SizedBlob};
 use crate::api::status::ClusterStatus;
+use crate::cli::api;
 use crate::cli::archive::inventory::ImageKey;
 use crate::cli::archive::listing::list_images;
 use crate::health::members::Blobs;
@@ -47,6 +49,8 @@ impl Import {
     /// # Errors
     /// It does not answer, or refuses.
     pub(super) async fn present(&self, provider: &Provider) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
+        // Later requests are repeated for a minute, which would be in vain with a mistyped URL.
+        self.node.open(Method::GET, "/startupz", |request| request.timeout(api::PATIENCE)).await?;
         let (mut registry, mut indexes) = (Present::default(), HashMap::new());
         let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
         list_images(&self.node, None, pattern, false, async |page| {

@@ -1,0 +1,51 @@
+//! Chromium, driven through chromedriver.
+
+use std::env;
+use std::process::Command;
+
+use anyhow::ensure;
+use serde_json::json;
+use thirtyfour::{Capabilities, ChromiumLikeCapabilities as _, DesiredCapabilities, WebDriver};
+
+use crate::fixture::SOON;
+use crate::ports;
+use crate::process::Process;
+use crate::wait::until_ok;
+
+const PROGRAM: &str = "chromedriver";
+
+/// A running chromedriver. Dropping it ends it.
+pub(crate) struct Driver {
+    port: u16,
+    _process: Process,
+}
+
+impl Driver {
+    /// Starts it. Returns `None` if it is not installed, which is an error in CI.
+    pub(crate) fn start() -> anyhow::Result<Option<Self>> {
+        if Command::new(PROGRAM).arg("--version").output().is_err() {
+            ensure!(env::var_os("CI").is_none(), "{PROGRAM} is missing, and in CI no test may be skipped");
+            println!("skipped: {PROGRAM} is missing");
+            return Ok(None);
+        }
+        let port = ports::free(1)?[0];
+        let mut command = Command::new(PROGRAM);
+        command.arg(format!("--port={port}")).arg("--silent");
+        Ok(Some(Self { port, _process: Process::start(command)? }))
+    }
+
+    /// Opens a window of this width in pixels, without cookies.
+    pub(crate) async fn open(&self, width: u32, is_dark: bool) -> anyhow::Result<WebDriver> {
+        let mut options = DesiredCapabilities::chrome();
+        for argument in ["--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--hide-scrollbars"] {
+            options.add_arg(argument)?;
+        }
+        options.add_arg(&format!("--blink-settings=preferredColorScheme={}", u8::from(!is_dark)))?;
+        let is_phone = width < 500;
+        let metrics =
+            json!({"width": width, "height": if is_phone { 2400 } else { 900 }, "pixelRatio": 2, "mobile": is_phone});
+        options.add_experimental_option("mobileEmulation", json!({"deviceMetrics": metrics}))?;
+        let (address, options) = (format!("http://127.0.0.1:{}", self.port), Capabilities::from(options));
+        until_ok(SOON, "the browser starts", async || Ok(WebDriver::new(&address, options.clone()).await?)).await
+    }
+}

@@ -1,0 +1,223 @@
+//! The sender of a request, once it is identified.
+
+use std::sync::Arc;
+
+use flotilla_raft::RepositoryName;
+
+use super::Access;
+use super::accounts::{Accounts, Identity, Reason};
+use super::passes::Pass;
+use super::token::Scopes;
+use crate::documents::access::Permission;
+
+/// How a client logged in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Login {
+    /// It did not.
+    None,
+    Password,
+    RobotToken,
+    /// The token of an issuer or a ServiceAccount.
+    IdToken,
+    AccessToken,
+    /// At an issuer, with a browser.
+    SignOn,
+    /// With the cookie of an earlier login.
+    Session,
+    PersonalToken,
+    /// It has the cluster secret.
+    Secret,
+}
+
+impl Login {
+    /// The name in the audit log.
+    pub(crate) fn name(self) -> Option<&'static str> {
+        Some(match self {
+            Self::None => return None,
+            Self::Password => "password",
+            Self::RobotToken => "robot token",
+            Self::IdToken => "id token",
+            Self::AccessToken => "access token",
+            Self::SignOn => "single sign-on",
+            Self::Session => "session",
+            Self::PersonalToken => "personal token",
+            Self::Secret => "cluster secret",
+        })
+    }
+}
+
+/// The sender of a request.
+pub(crate) struct Client {
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) login: Login,
+    /// `None` if everyone may do everything.
+    pub(super) accounts: Option<Arc<Accounts>>,
+    /// What its access token is limited to.
+    pub(super) scopes: Option<Arc<Scopes>>,
+    /// When its token expires, in milliseconds since the Unix epoch.
+    pub(super) expires_ms: Option<u64>,
+    /// What it logged in with, as [`Accounts::credentials`] lists it.
+    pub(super) credential: Option<Vec<u8>>,
+    /// Set if it is a browser with a session.
+    pub(super) session: Option<Box<Pass>>,
+    /// Whether its issuer said that it had left out the groups.
+    pub(crate) lacks_groups: bool,
+}
+
+impl Client {
+    pub(super) fn new(identity: Arc<Identity>, login: Login, accounts: Arc<Accounts>) -> Self {
+        Self { identity, login, accounts: Some(accounts), ..Self::unrestricted() }
+    }
+
+    /// A client of a node where everyone may do everything.
+    pub(super) fn unrestricted() -> Self {
+        Self {
+            identity: Arc::default(),
+            login: Login::None,
+            accounts: None,
+            scopes: None,
+            expires_ms: None,
+            credential: None,
+            session: None,
+            lacks_groups: false,
+        }
+    }
+
+    /// The client with this name, with the groups of its account if it has one.
+    pub(super) fn named(name: &str, login: Login, accounts: Arc<Accounts>) -> Self {
+        let identity = accounts.account(name).map(|account| account.identity.clone());
+        Self::new(identity.unwrap_or_else(|| Arc::new(Identity::new(name, Vec::new()))), login, accounts)
+    }
+
+    /// Its full name, such as `user:alice`; empty if it did not log in.
+    pub(crate) fn name(&self) -> &Arc<str> {
+        &self.identity.name
+    }
+
+    /// Why it may do this now; `None` if it may not. Without a repository, why it may do it in any. A client with an
+    /// access token needs both the permission and the scope.
+    pub(crate) fn reason(&self, needed: Permission, repository: Option<&RepositoryName>) -> Option<Reason> {
+        let Some(accounts) = self.accounts.as_ref() else { return Some(Reason::Open) };
+        if !self.has_scope(needed, repository) {
+            return None;
+        }
+        accounts.reason(&self.identity, needed, repository)
+    }
+
+    /// Whether it may do this now, by the access rules.
+    pub(crate) fn may(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
+        self.reason(needed, repository).is_some()
+    }
+
+    /// Whether its access token, if it uses one, is for this.
+    pub(crate) fn has_scope(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
+        self.scopes.as_ref().is_none_or(|scopes| scopes.include(needed, repository))
+    }
+
+    /// Whether the access rules allow this, whatever its access token is for.
+    pub(crate) fn is_permitted(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
+        self.accounts.as_ref().is_none_or(|accounts| accounts.reason(&self.identity, needed, repository).is_some())
+    }
+
+    /// What the access rules allow it, as in `push payments/**`.
+    pub(crate) fn permissions(&self) -> Vec<String> {
+        let Some(accounts) = self.accounts.as_ref().filter(|_| !self.is_permitted(Permission::Admin, None)) else {
+            return vec!["do everything".to_owned()];
+        };
+        let phrase = |(may, pattern): (Permission, Option<&str>)| match pattern {
+            Some(pattern) => format!("{may} {pattern}"),
+            None => may.to_string(),
+        };
+        accounts.granted(&self.identity).into_iter().map(phrase).collect()
+    }
+
+    /// What to add to a refusal if one of its rules is for the repository's folder, but not for what is in it. Otherwise empty.
+    pub(crate) fn near_miss(&self, needed: Permission, repository: Option<&RepositoryName>) -> String {
+        let mut granted = self.accounts.iter().flat_map(|accounts| accounts.granted(&self.identity));
+        let found = granted.find_map(|(may, pattern)| {
+            let pattern = pattern.filter(|_| may.includes(needed))?;
+            let folder = pattern.trim_end_matches("/*");
+            let is_inside = repository?.as_str().strip_prefix(folder)?.starts_with('/');
+            is_inside.then(|| format!(" (the pattern {pattern} does not include it, but {folder}/** would)"))
+        });
+        found.unwrap_or_default()
+    }
+
+    /// A repository that it may push to, for examples.
+    pub(crate) fn pushable_example(&self) -> Option<String> {
+        let granted = self.accounts.iter().flat_map(|accounts| accounts.granted(&self.identity));
+        let patterns = granted.filter_map(|(_, pattern)| pattern).chain(["team/**"]);
+        let mut names = patterns.map(|pattern| pattern.replace("**", "app").replace('*', "app"));
+        names.find(|name| name.parse().is_ok_and(|name| self.may(Permission::Push, Some(&name))))
+    }
+
+    /// Whether it is a person, of this registry or of an issuer.
+    pub(crate) fn is_user(&self) -> bool {
+        self.name().starts_with("user:")
+    }
+
+    /// Whether it is a browser with a session.
+    pub(crate) fn has_session(&self) -> bool {
+        self.session.is_some()
+    }
+
+    /// When its token or session expires, in milliseconds since the Unix epoch.
+    pub(crate) fn expires_ms(&self) -> Option<u64> {
+        self.expires_ms
+    }
+
+    /// Whether it uses an access token.
+    pub(crate) fn has_token(&self) -> bool {
+        self.scopes.is_some()
+    }
+
+    /// Whether its token is still valid.
+    pub(super) fn is_valid(&self, access: &Access) -> bool {
+        self.expires_ms.is_none_or(|expires_ms| access.0.consensus.now_ms() < expires_ms)
+    }
+
+    /// Whether its token is still valid, and the accounts and access rules are still those of its request.
+    pub(crate) fn is_current(&self, access: &Access) -> bool {
+        self.is_valid(access)
+            && self
+                .accounts
+                .as_ref()
+                .is_none_or(|accounts| access.changed().is_ok_and(|changed| changed == accounts.changed))
+    }
+
+    /// Whether it did not log in, although clients must.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.accounts.is_some() && self.name().is_empty()
+    }
+
+    /// Whether everyone may do everything.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.accounts.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::accounts::tests::accounts;
+
+    #[test]
+    fn a_pattern_that_stops_short_of_a_repository_is_named() {
+        let client = Client::named("user:bob", Login::Password, Arc::new(accounts()));
+        let near_miss = |needed, repository: &str| client.near_miss(needed, Some(&repository.parse().expect("a name")));
+        assert_eq!(near_miss(Permission::Push, "shop/a"), " (the pattern shop does not include it, but shop/** would)");
+        assert!(near_miss(Permission::Push, "web/a/b").contains("web/* does not include it, but web/** would"));
+        assert_eq!([near_miss(Permission::Manage, "shop/a"), near_miss(Permission::Push, "shops/a")], ["", ""]);
+    }
+
+    #[test]
+    fn a_client_with_an_access_token_needs_the_scope_too() {
+        let client = Client {
+            scopes: Some(Arc::new(Scopes::parse(["repository:payments/a:pull"].into_iter()))),
+            ..Client::named("user:bob", Login::AccessToken, Arc::new(accounts()))
+        };
+        let may = |needed, repository: &str| client.may(needed, Some(&repository.parse().expect("a name")));
+        assert!(may(Permission::Pull, "payments/a"));
+        assert!(!may(Permission::Push, "payments/a") && !may(Permission::Pull, "payments/b"));
+    }
+}

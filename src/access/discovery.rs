@@ -1,0 +1,79 @@
+//! What an OpenID Connect issuer publishes about itself (<https://openid.net/specs/openid-connect-discovery-1_0.html>).
+
+use anyhow::{Context as _, ensure};
+use http_body_util::{BodyExt as _, Limited};
+use jsonwebtoken::jwk::JwkSet;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::documents::authorities;
+use crate::documents::issuer::{is_safe, same_url};
+
+/// The maximum size of an issuer's response, in bytes.
+const RESPONSE_MAX: usize = 256 << 10;
+
+/// How to talk to an issuer. Those of CI systems only publish keys, and have no endpoints.
+pub(super) struct OpenId {
+    /// Trusts its certificate, and follows no redirects.
+    pub(super) http: reqwest::Client,
+    pub(super) authorization_endpoint: Option<String>,
+    pub(super) token_endpoint: Option<String>,
+    pub(super) userinfo_endpoint: Option<String>,
+    /// Whether it takes the client secret in a header. Otherwise, it goes into the form.
+    pub(super) accepts_basic: bool,
+}
+
+#[derive(Deserialize)]
+struct Discovered {
+    issuer: String,
+    jwks_uri: String,
+    authorization_endpoint: Option<String>,
+    token_endpoint: Option<String>,
+    userinfo_endpoint: Option<String>,
+    token_endpoint_auth_methods_supported: Option<Vec<String>>,
+}
+
+/// The keys and the endpoints of an issuer. `ca` are further authorities that may vouch for it.
+///
+/// # Errors
+/// It does not answer, or is not the issuer with this URL.
+pub(super) async fn discover(url: &str, ca: Option<&str>) -> anyhow::Result<(JwkSet, OpenId)> {
+    // A client for each attempt, so that new certificate authorities on this machine are trusted. Redirects could lead to
+    // an address without HTTPS.
+    let http = reqwest::Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .tls_certs_merge(authorities::certificates(ca)?)
+        // A code can only be sent once, so never on a connection that the issuer may just be closing.
+        .pool_max_idle_per_host(0)
+        // Some firewalls refuse requests without one.
+        .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")));
+    // This reads the authorities of the system.
+    let http = tokio::task::spawn_blocking(|| http.build()).await??;
+    let address = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
+    let found: Discovered = get(&http, &address).await?;
+    ensure!(same_url(&found.issuer, url), "{address} belongs to the issuer {}", found.issuer);
+    ensure!(is_safe(&found.jwks_uri), "its keys are at {}, which is not https", found.jwks_uri);
+    let keys = get(&http, &found.jwks_uri).await?;
+    let methods = found.token_endpoint_auth_methods_supported;
+    let server = OpenId {
+        http,
+        authorization_endpoint: found.authorization_endpoint,
+        token_endpoint: found.token_endpoint,
+        userinfo_endpoint: found.userinfo_endpoint,
+        accepts_basic: methods.is_none_or(|methods| methods.iter().any(|method| method == "client_secret_basic")),
+    };
+    Ok((keys, server))
+}
+
+async fn get<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> anyhow::Result<T> {
+    json(http.get(url).send().await?.error_for_status()?).await.with_context(|| url.to_owned())
+}
+
+/// Reads the body of an issuer's response.
+///
+/// # Errors
+/// It is too large, incomplete, or no `T`.
+pub(super) async fn json<T: DeserializeOwned>(response: reqwest::Response) -> anyhow::Result<T> {
+    let body = Limited::new(reqwest::Body::from(response), RESPONSE_MAX).collect().await;
+    Ok(serde_json::from_slice(&body.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes())?)
+}

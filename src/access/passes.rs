@@ -1,0 +1,158 @@
+//! Sessions of browsers and personal tokens. Both are a [`Pass`] that is signed and not stored, so every node accepts
+//! them, also without a quorum, and their number has no limit.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_raft::level;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::accounts::{Accounts, Identity};
+use super::{Access, Client, Login, LoginError, token};
+use crate::documents::issuer::TOKEN_LIFETIME_MAX;
+use crate::secret::Purpose;
+
+/// How long a session lasts.
+pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
+
+/// The beginning of a personal token, for people and for programs that search for leaked secrets.
+const PREFIX: &str = "flotilla-user-";
+
+/// Anything shorter is a password that happens to begin like a token.
+const TOKEN_LENGTH_MIN: usize = 50;
+
+/// The signed content of a session or a personal token. Its encoding is permanent.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Pass {
+    who: String,
+    /// The groups from an issuer, as [`fingerprint`]s: a hundred names would not fit into a cookie.
+    groups: Vec<[u8; 4]>,
+    /// Whether the issuer said that it had left out the groups.
+    lacks_groups: bool,
+    /// What the person had logged in with, as [`token::source_tag`] signs it.
+    source: Vec<u8>,
+    /// The person's last revocation when they logged in. This and the next are milliseconds since the Unix epoch.
+    revoked_ms: u64,
+    issued_ms: u64,
+    expires_ms: u64,
+}
+
+/// Whether a password has the form of a personal token.
+pub(super) fn is_personal_token(password: &str) -> bool {
+    password.len() >= TOKEN_LENGTH_MIN && password.starts_with(PREFIX)
+}
+
+impl Access {
+    /// Begins a session for a client that has just logged in. Returns the value of its cookie.
+    pub(crate) fn begin_session(&self, client: &Client) -> Result<String, LoginError> {
+        // A session can make personal tokens, so one must not begin a session.
+        let (Login::Password | Login::RobotToken | Login::SignOn, Some(accounts), Some(credential)) =
+            (client.login, &client.accounts, &client.credential)
+        else {
+            return Err(LoginError::NoSession);
+        };
+        let (who, now_ms) = (client.name().to_string(), self.0.consensus.now_ms());
+        let groups = if client.login == Login::SignOn { &client.identity.groups[..] } else { &[] };
+        let pass = Pass {
+            groups: groups.iter().map(|group| fingerprint(group)).collect(),
+            lacks_groups: client.lacks_groups,
+            source: token::source_tag(credential, &self.0.secret.get()),
+            revoked_ms: accounts.revoked_ms(&who).ok_or(LoginError::Ended)?,
+            issued_ms: now_ms,
+            expires_ms: client.expires_ms.unwrap_or(u64::MAX).min(now_ms + SESSION_LIFETIME.as_millis() as u64),
+            who,
+        };
+        Ok(self.0.secret.get().seal(Purpose::Sessions, accounts.cluster, &pass))
+    }
+
+    /// The person whose session this is, or an anonymous client if it has ended.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn resume_session(&self, cookie: &str, address: IpAddr) -> Result<Arc<Client>, LoginError> {
+        let anonymous = self.identify(None, address).await?;
+        let resumed = anonymous.accounts.clone().and_then(|accounts| {
+            let pass = self.0.secret.get().unseal(Purpose::Sessions, accounts.cluster, cookie)?;
+            self.admit(pass, Login::Session, accounts).ok()
+        });
+        Ok(resumed.map_or(anonymous, Arc::new))
+    }
+
+    /// Makes a personal token for the user of a session. Returns when it expires as well, since the Unix epoch.
+    ///
+    /// # Errors
+    /// The client has no session or is no user, or some nodes would refuse the token.
+    pub(crate) async fn make_personal_token(&self, client: &Client) -> Result<(String, Duration), LoginError> {
+        let (Some(session), Some(accounts), true) = (&client.session, &client.accounts, client.is_user()) else {
+            return Err(LoginError::NoSession);
+        };
+        if !self.0.consensus.reaches_level(level::SIGN_ON).await {
+            return Err(LoginError::NotUpgraded);
+        }
+        let issued_ms = self.0.consensus.now_ms();
+        let lifetime = accounts.token_lifetime(&session.who).ok_or(LoginError::Ended)?;
+        // The groups are as old as the session.
+        let last_ms = session.issued_ms + TOKEN_LIFETIME_MAX.as_millis() as u64;
+        let expires_ms = last_ms.min(issued_ms + lifetime.as_millis() as u64);
+        let pass = Pass { issued_ms, expires_ms, ..Pass::clone(session) };
+        let sealed = self.0.secret.get().seal(Purpose::PersonalTokens, accounts.cluster, &pass);
+        Ok((format!("{PREFIX}{sealed}"), Duration::from_millis(expires_ms)))
+    }
+
+    /// Checks a personal token.
+    pub(super) fn log_in_person(&self, token: &str, accounts: Arc<Accounts>) -> Result<Arc<Client>, LoginError> {
+        let mut pass = self.read_personal_token(token, &accounts).ok_or(LoginError::InvalidPersonalToken)?;
+        // An administrator who shortens the lifetime means the tokens in use, too.
+        let lifetime = accounts.token_lifetime(&pass.who).ok_or(LoginError::Ended)?;
+        pass.expires_ms = pass.expires_ms.min(pass.issued_ms.saturating_add(lifetime.as_millis() as u64));
+        self.admit(pass, Login::PersonalToken, accounts).map(Arc::new)
+    }
+
+    /// The user of a personal token that this cluster has made, even if it has ended.
+    pub(super) fn personal_token_user(&self, token: &str, accounts: &Accounts) -> Option<String> {
+        self.read_personal_token(token, accounts).map(|pass| pass.who)
+    }
+
+    fn read_personal_token(&self, token: &str, accounts: &Accounts) -> Option<Pass> {
+        // `echo` on Windows adds a space.
+        let sealed = token.trim_end().strip_prefix(PREFIX)?;
+        self.0.secret.get().unseal(Purpose::PersonalTokens, accounts.cluster, sealed)
+    }
+
+    fn admit(&self, pass: Pass, login: Login, accounts: Arc<Accounts>) -> Result<Client, LoginError> {
+        let who = &pass.who;
+        if pass.expires_ms <= self.0.consensus.now_ms() {
+            return Err(LoginError::PersonalTokenExpired(Duration::from_millis(pass.expires_ms)));
+        }
+        if accounts.revoked_ms(who).is_none_or(|last_ms| last_ms > pass.revoked_ms) {
+            return Err(LoginError::Revoked);
+        }
+        let identity = match (accounts.account(who), accounts.issuer_of(who)) {
+            (Some(account), _) => account.identity.clone(),
+            (None, Some(issuer)) if issuer.login.is_some() => {
+                let groups = issuer.groups_among(|group| pass.groups.contains(&fingerprint(group)));
+                Arc::new(Identity::new(who, groups))
+            }
+            _ => return Err(LoginError::Ended),
+        };
+        let secret = self.0.secret.get();
+        let mut credentials = accounts.credentials(who, &identity.groups).into_iter();
+        let found = credentials.find(|(credential, _)| token::is_source(&pass.source, credential, &secret));
+        let (credential, _) = found.ok_or(LoginError::Ended)?;
+        Ok(Client {
+            expires_ms: Some(pass.expires_ms),
+            credential: Some(credential),
+            lacks_groups: pass.lacks_groups,
+            session: (login == Login::Session).then(|| Box::new(pass)),
+            ..Client::new(identity, login, accounts)
+        })
+    }
+}
+
+/// Two names with the same fingerprint give nobody another group: [`Pass::source`] would no longer match.
+fn fingerprint(group: &str) -> [u8; 4] {
+    let hash = Sha256::digest(group);
+    std::array::from_fn(|at| hash[at])
+}

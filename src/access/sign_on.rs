@@ -1,0 +1,349 @@
+//! Single sign-on: the authorization code flow of OpenID Connect with PKCE (RFC 7636), as RFC 9700 recommends it.
+//!
+//! What the second half needs to know about the first is in a signed cookie, so any node can finish a login.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use reqwest::header::{ACCEPT, CONTENT_TYPE};
+use reqwest::{StatusCode, Url};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use sha2::{Digest as _, Sha256};
+
+use super::accounts::Identity;
+use super::discovery::{self, OpenId};
+use super::{Access, Client, Login, LoginError};
+use crate::blocking::blocking;
+use crate::documents::issuer::{BrowserLogin, Issuer, is_safe};
+use crate::secret::Purpose;
+use crate::values::text;
+
+/// How long a person may take at the issuer.
+pub(crate) const SIGN_ON_LIMIT: Duration = Duration::from_secs(30 * 60);
+
+/// How many codes a node redeems at a time. Anyone can send invented ones.
+pub(super) const REDEMPTIONS_MAX: usize = 16;
+
+/// How long a login may wait for its turn, and then for each response of the issuer.
+const REDEMPTION_LIMIT: Duration = Duration::from_secs(10);
+
+/// The most characters of an issuer's explanation that are shown.
+const EXPLANATION_MAX: usize = 400;
+
+/// A login for which the browser was sent to an issuer.
+#[derive(Serialize, Deserialize)]
+struct Begun {
+    issuer: String,
+    redirect_uri: String,
+    state: String,
+    nonce: String,
+    verifier: String,
+    /// The page to show afterwards.
+    next: String,
+    expires_ms: u64,
+}
+
+/// The query with which an issuer sends the browser back.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Callback {
+    state: String,
+    code: String,
+    /// RFC 9207.
+    iss: Option<String>,
+    error: Option<String>,
+    error_description: String,
+}
+
+/// The response of an issuer to a code (RFC 6749, 5.1 and 5.2).
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Redeemed {
+    id_token: Option<String>,
+    access_token: Option<String>,
+    error: String,
+    error_description: String,
+}
+
+impl Access {
+    /// The name of each issuer that offers a login, and the URL under which browsers must use this registry for it.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn sign_on_choices(&self) -> Result<Vec<(String, String)>, LoginError> {
+        let accounts = self.accounts().await?;
+        Ok(accounts
+            .logins()
+            .map(|(issuer, login)| (issuer.name.clone(), self.registry_url(login).to_owned()))
+            .collect())
+    }
+
+    /// Begins a login. Returns where to send the browser, and the cookie that it must bring back.
+    ///
+    /// # Errors
+    /// The issuer offers no login, or does not answer.
+    pub(crate) async fn begin_sign_on(&self, name: &str, next: String) -> Result<(Url, String), LoginError> {
+        let accounts = self.accounts().await?;
+        let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == name).ok_or_else(no_such_issuer)?;
+        let server = self.0.issuers.discover(issuer).await.inspect_err(|error| self.note_unavailable(issuer, error))?;
+        let url = endpoint(server.authorization_endpoint.as_deref(), "authorization_endpoint");
+        let mut url = url.map_err(|error| self.misconfigured(issuer, &error))?;
+        let random = || URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
+        let begun = Begun {
+            issuer: name.to_owned(),
+            // One for each issuer, so that none can pass its codes off as those of another (RFC 9700, 4.4.2).
+            redirect_uri: format!("{}/login/callback/{name}", self.registry_url(login)),
+            state: random(),
+            nonce: random(),
+            verifier: random(),
+            next,
+            expires_ms: self.0.consensus.now_ms() + SIGN_ON_LIMIT.as_millis() as u64,
+        };
+        url.query_pairs_mut().extend_pairs([
+            ("response_type", "code"),
+            ("client_id", &issuer.audience),
+            ("redirect_uri", &begun.redirect_uri),
+            ("scope", &login.scopes.join(" ")),
+            ("state", &begun.state),
+            ("nonce", &begun.nonce),
+            ("code_challenge", &URL_SAFE_NO_PAD.encode(Sha256::digest(&begun.verifier))),
+            ("code_challenge_method", "S256"),
+        ]);
+        Ok((url, self.0.secret.get().seal(Purpose::SignOn, accounts.cluster, &begun)))
+    }
+
+    /// Finishes a login. Returns the person, and the page that they wanted to see.
+    ///
+    /// # Errors
+    /// This browser has not begun it, or the issuer refuses it or does not answer.
+    pub(crate) async fn finish_sign_on(
+        &self,
+        name: &str,
+        cookie: Option<&str>,
+        callback: Callback,
+    ) -> Result<(Arc<Client>, String), LoginError> {
+        let accounts = self.accounts().await?;
+        let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == name).ok_or_else(no_such_issuer)?;
+        let begun = cookie.and_then(|cookie| self.0.secret.get().unseal(Purpose::SignOn, accounts.cluster, cookie));
+        let is_this = |begun: &Begun| {
+            begun.issuer == name && begun.state == callback.state && self.0.consensus.now_ms() < begun.expires_ms
+        };
+        let begun =
+            begun.filter(is_this).ok_or_else(|| refused("it did not begin in this window, or took too long"))?;
+        if callback.iss.is_some_and(|url| !issuer.has_url(&url)) {
+            return Err(refused("the response is from another issuer"));
+        }
+        if let Some(error) = &callback.error {
+            return Err(refused(format!("{name} says {}", explanation(error, &callback.error_description))));
+        }
+        let claims = self.claims(issuer, login, &begun, &callback.code).await?;
+        self.0.refusals.forget(|subject| subject == issuer.url);
+        let user =
+            issuer.user(&claims).map_err(|reason| refused(format!("the token of {name} is refused: {reason}")))?;
+        let identity = Arc::new(Identity::new(&user, issuer.groups(&claims)));
+        let credential = Some(issuer.terms(&identity.groups).into_bytes());
+        let lacks_groups = issuer.lacks_groups(&claims);
+        let client = Client { credential, lacks_groups, ..Client::new(identity, Login::SignOn, accounts.clone()) };
+        Ok((Arc::new(client), begun.next))
+    }
+
+    /// What the issuer says about the person who got this code.
+    async fn claims(
+        &self,
+        issuer: &Issuer,
+        login: &BrowserLogin,
+        begun: &Begun,
+        code: &str,
+    ) -> Result<Map<String, Value>, LoginError> {
+        let server = self.0.issuers.discover(issuer).await.inspect_err(|error| self.note_unavailable(issuer, error))?;
+        let turn = tokio::time::timeout(REDEMPTION_LIMIT, self.0.redemptions.acquire()).await;
+        let _turn = turn.map_err(|_| LoginError::Busy)?;
+        let redeemed = redeem(&server, issuer, login, &self.0.secrets_dir, begun, code).await;
+        let redeemed = redeemed.map_err(|error| self.misconfigured(issuer, &error))?;
+        let Some(id_token) = redeemed.id_token else {
+            let explanation = explanation(&redeemed.error, &redeemed.error_description);
+            return Err(refused(format!("{} refuses the code: {explanation}", issuer.name)));
+        };
+        let verified = self.0.issuers.claims(&id_token, Some(issuer)).await;
+        let mut claims = verified.map_err(|error| match error {
+            LoginError::InvalidIdToken(reason) => refused(format!("the token of {} is refused: {reason}", issuer.name)),
+            other => other,
+        })?;
+        check_id_token(&claims, issuer, &begun.nonce).map_err(refused)?;
+        // Okta and Authelia, for example, leave most claims out of the ID token.
+        if let Some(access_token) = redeemed.access_token.filter(|_| issuer.misses_claims(&claims)) {
+            match user_info(&server, &access_token, &claims).await {
+                Ok(further) => add_claims(&mut claims, further),
+                Err(error) => {
+                    let error = format!("{error:#}");
+                    tracing::warn!(issuer = issuer.url, error, "cannot get further claims; the user may lack groups");
+                }
+            }
+        }
+        Ok(claims)
+    }
+
+    /// Never from the request, or a forged `Host` would send the code elsewhere.
+    fn registry_url<'a>(&'a self, login: &'a BrowserLogin) -> &'a str {
+        login.registry_url.as_deref().unwrap_or(&self.0.advertise_url).trim_end_matches('/')
+    }
+
+    fn note_unavailable(&self, issuer: &Issuer, error: &LoginError) {
+        if let LoginError::Unavailable(what) = error {
+            self.0.refusals.note_silent_issuer(&issuer.url, what);
+        }
+    }
+
+    /// Only the operator learns the details, because they name files and addresses.
+    fn misconfigured(&self, issuer: &Issuer, error: &anyhow::Error) -> LoginError {
+        let name = &issuer.name;
+        let remedy = format!("Compare `flotilla get issuer/{name}` and its secret with the client at the issuer");
+        tracing::warn!(issuer = issuer.url, error = format!("{error:#}"), "single sign-on has failed");
+        self.0.refusals.note(&issuer.url, format!("single sign-on with {name} fails: {error:#}"), remedy);
+        refused(format!("this registry cannot use {name} now. An administrator finds the reason in `flotilla status`"))
+    }
+}
+
+fn refused(reason: impl Into<String>) -> LoginError {
+    LoginError::SignOn(reason.into())
+}
+
+fn no_such_issuer() -> LoginError {
+    refused("no issuer with this name offers a login")
+}
+
+fn explanation(error: &str, description: &str) -> String {
+    let text = if description.is_empty() { error.to_owned() } else { format!("{error} ({description})") };
+    text.chars().take(EXPLANATION_MAX).collect()
+}
+
+fn endpoint(url: Option<&str>, field: &str) -> anyhow::Result<Url> {
+    let url = url.with_context(|| format!("its discovery document has no {field}"))?;
+    ensure!(is_safe(url), "its {field} is not https");
+    Ok(url.parse()?)
+}
+
+/// Exchanges a code for tokens. A code that the issuer refuses is no error, because the operator cannot help that.
+async fn redeem(
+    server: &OpenId,
+    issuer: &Issuer,
+    login: &BrowserLogin,
+    secrets_dir: &Path,
+    begun: &Begun,
+    code: &str,
+) -> anyhow::Result<Redeemed> {
+    let mut request = server.http.post(endpoint(server.token_endpoint.as_deref(), "token_endpoint")?);
+    let secret = match &login.secret {
+        Some(name) => {
+            let file = secrets_dir.join("issuers").join(name);
+            Some(blocking(move || text::read(&file)).await?.context("cannot read the client secret")?)
+        }
+        None => None,
+    };
+    let mut form = vec![
+        ("grant_type", "authorization_code"),
+        ("code", code),
+        ("redirect_uri", &begun.redirect_uri),
+        ("code_verifier", &begun.verifier),
+    ];
+    match secret.as_deref().map(str::trim) {
+        Some(secret) if server.accepts_basic => {
+            // RFC 6749, 2.3.1.
+            let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+            request = request.basic_auth(encoded(&issuer.audience), Some(encoded(secret)));
+        }
+        Some(secret) => form.extend([("client_id", issuer.audience.as_str()), ("client_secret", secret)]),
+        None => form.push(("client_id", &issuer.audience)),
+    }
+    let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
+    let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").header(ACCEPT, "application/json");
+    let response = request.body(body).timeout(REDEMPTION_LIMIT).send().await?;
+    let status = response.status();
+    let redeemed: Redeemed = discovery::json(response).await.with_context(|| format!("it answers with {status}"))?;
+    match (status, redeemed.error.as_str()) {
+        (StatusCode::OK, _) if redeemed.id_token.is_some() => Ok(redeemed),
+        (StatusCode::OK, _) => bail!("it sends no ID token"),
+        (_, "invalid_grant" | "invalid_request") => Ok(Redeemed { id_token: None, ..redeemed }),
+        (_, error) => bail!("it answers {}", explanation(error, &redeemed.error_description)),
+    }
+}
+
+/// What OpenID Connect Core (3.1.3.7) requires of the token of a login, beyond its signature, audience and times.
+fn check_id_token(claims: &Map<String, Value>, issuer: &Issuer, nonce: &str) -> Result<(), &'static str> {
+    let text = |claim: &str| claims.get(claim).and_then(Value::as_str);
+    if !text("iss").is_some_and(|url| issuer.has_url(url)) {
+        return Err("the token is from another issuer");
+    }
+    if claims.get("azp").is_some_and(|party| *party != *issuer.audience) {
+        return Err("the token is for another client");
+    }
+    if text("nonce") != Some(nonce) {
+        return Err("the token belongs to another login");
+    }
+    Ok(())
+}
+
+async fn user_info(
+    server: &OpenId,
+    access_token: &str,
+    claims: &Map<String, Value>,
+) -> anyhow::Result<Map<String, Value>> {
+    if server.userinfo_endpoint.is_none() {
+        return Ok(Map::new());
+    }
+    let request = server.http.get(endpoint(server.userinfo_endpoint.as_deref(), "userinfo_endpoint")?);
+    let response = request.bearer_auth(access_token).timeout(REDEMPTION_LIMIT).send().await?.error_for_status()?;
+    let further: Map<String, Value> = discovery::json(response).await?;
+    ensure!(further.get("sub") == claims.get("sub"), "they are about another user");
+    Ok(further)
+}
+
+/// Adds the claims that the ID token lacks.
+fn add_claims(claims: &mut Map<String, Value>, mut further: Map<String, Value>) {
+    // A verification only counts for the address that came with it.
+    if claims.get("email").is_some_and(|address| further.get("email") != Some(address)) {
+        further.retain(|claim, _| claim != "email_verified" && claim != "xms_edov");
+    }
+    for (claim, value) in further {
+        claims.entry(claim).or_insert(value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn claims(value: Value) -> Map<String, Value> {
+        serde_json::from_value(value).unwrap()
+    }
+
+    #[test]
+    fn an_id_token_must_be_for_this_login_of_this_client() {
+        let issuer = Issuer::parse("kind: issuer\nname: corp\nurl: https://sso.example\naudience: flotilla").unwrap();
+        let check = |token: Value| check_id_token(&claims(token), &issuer, "n1");
+        assert_eq!(check(json!({"iss": "https://sso.example", "nonce": "n1", "azp": "flotilla"})), Ok(()));
+        for wrong in [
+            json!({"iss": "https://sso.example", "nonce": "n2"}),
+            json!({"iss": "https://sso.example"}),
+            json!({"iss": "https://sso.example", "nonce": "n1", "azp": "other"}),
+            json!({"iss": "https://other.example", "nonce": "n1"}),
+            json!({"nonce": "n1"}),
+        ] {
+            assert!(check(wrong.clone()).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn further_claims_never_replace_or_verify_those_of_the_id_token() {
+        let mut known = claims(json!({"email": "boss@example.com"}));
+        add_claims(&mut known, claims(json!({"email": "eve@example.com", "email_verified": true, "groups": ["a"]})));
+        assert_eq!(known, claims(json!({"email": "boss@example.com", "groups": ["a"]})));
+    }
+}

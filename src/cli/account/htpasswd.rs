@@ -1,0 +1,110 @@
+//! `flotilla user import`: the users in an htpasswd file, as distribution and zot read it.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use serde_json::json;
+
+use super::{name, put_text};
+use crate::api::documents::DocumentVersions;
+use crate::cli::api::Query;
+use crate::cli::output::complain;
+use crate::documents::account::{User, is_bcrypt, is_name};
+use crate::documents::join;
+use crate::values::{path, text};
+
+/// Create users from an htpasswd file of distribution or zot. They keep their passwords.
+///
+/// The hashes must be bcrypt, as `htpasswd -B` writes them. Users that exist already are left as they are.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Import {
+    /// The file, or - for standard input
+    #[arg(value_parser = path::option())]
+    file: PathBuf,
+
+    /// A group of all these users, for access rules. May be repeated
+    #[arg(long = "group", value_name = "GROUP", value_parser = name)]
+    groups: Vec<String>,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+impl Import {
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        let Self { file, groups, query } = self;
+        let text = if file.as_os_str() == "-" { text::read_stdin()? } else { text::read(&file)? };
+        let (users, flaws) = parse(&text, &groups);
+        flaws.iter().for_each(complain);
+        ensure!(flaws.is_empty(), "no user was created: correct or remove these lines, and run this again");
+        ensure!(!users.is_empty(), "{} contains no users", file.display());
+        let (known, _) = query.node.get::<DocumentVersions>("/api/v1/documents").await?;
+        let known = known.versions.iter().map(|version| &version.document).filter(|name| name.kind() == "user");
+        let known: BTreeSet<&str> = known.map(|document| document.name()).collect();
+        let (kept, created): (Vec<User>, Vec<User>) = users.into_iter().partition(|user| known.contains(&*user.name));
+        if !created.is_empty() {
+            let texts = created.iter().map(serde_saphyr::to_string).collect::<Result<Vec<_>, _>>()?;
+            put_text(&query.node, join(texts), None).await?;
+        }
+        let [created, kept] = [created, kept].map(|users| Vec::from_iter(users.into_iter().map(|user| user.name)));
+        query.show(&json!({ "created": created, "kept": kept }), |_| {
+            let created = created.iter().map(|name| format!("created user {name}"));
+            let kept = kept.iter().map(|name| format!("kept the existing user {name}"));
+            Vec::from_iter(created.chain(kept)).join("\n")
+        })
+    }
+}
+
+/// The users in a file, and what is wrong with its other lines. These are never quoted, because they may have a password.
+fn parse(text: &str, groups: &[String]) -> (Vec<User>, Vec<String>) {
+    let (mut users, mut flaws) = (Vec::<User>::new(), Vec::new());
+    let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    for (number, line) in lines {
+        match user(line, groups) {
+            Ok(user) if users.iter().any(|other| other.name == user.name) => {
+                flaws.push(format!("line {number}: {} is listed twice; capitals do not count", user.name));
+            }
+            Ok(user) => users.push(user),
+            Err(flaw) => flaws.push(format!("line {number}: {flaw}")),
+        }
+    }
+    (users, flaws)
+}
+
+fn user(line: &str, groups: &[String]) -> anyhow::Result<User> {
+    // nginx allows a comment as the third field.
+    let mut fields = line.split(':').map(str::trim);
+    // Logins ignore capitals.
+    let (name, hash) = (fields.next().unwrap_or_default().to_ascii_lowercase(), fields.next().unwrap_or_default());
+    ensure!(!hash.is_empty(), "expected NAME:HASH");
+    ensure!(is_name(&name), "the name {name:.60} has other characters than letters, digits, '-' and '.'");
+    ensure!(is_bcrypt(hash), "the hash of {name} is not bcrypt; `flotilla user add {name}` gives them a new password");
+    Ok(User::parse(&serde_saphyr::to_string(&User::new(name, groups.to_vec(), hash.to_owned()))?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HASH: &str = "$2y$05$LhayLxezLhK1LhWvKxCyLOj0j1u.Kj0jZ0pEmm134uzrQlFvQJLF6";
+
+    #[test]
+    fn comments_blank_lines_and_capitals_are_accepted() {
+        let (users, flaws) = parse(&format!("# ours\r\nAlice:{HASH}\r\n\r\n bob:{HASH}:on call \n"), &["dev".into()]);
+        let user = |name: &str| User::new(name.into(), vec!["dev".into()], HASH.into());
+        assert_eq!((users, flaws), (vec![user("alice"), user("bob")], Vec::new()));
+    }
+
+    #[test]
+    fn each_flaw_is_reported_with_its_line_and_without_the_password() {
+        let text = format!("a:hunter22\nb_c:{HASH}\nhunter22\nd:{HASH}\nD:{HASH}\ne:{}\n", &HASH[..30]);
+        let (_, flaws) = parse(&text, &[]);
+        let expected =
+            ["1: the hash of a is not", "2: the name b_c", "3: expected NAME", "5: d is listed", "6: password"];
+        assert_eq!(flaws.len(), expected.len(), "{flaws:?}");
+        for (flaw, expected) in flaws.iter().zip(expected) {
+            assert!(flaw.starts_with(&format!("line {expected}")) && !flaw.contains("hunter"), "{flaw}");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Why requests to nodes fail, and which of them are repeated.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use reqwest::{Response, StatusCode};
+use serde::Deserialize;
+
+use crate::cli::output::complain;
+
+/// How long to repeat work that fails temporarily.
+pub(in crate::cli) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The pause before work is repeated.
+pub(in crate::cli) const PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize)]
+struct Errors {
+    errors: Vec<OneError>,
+}
+
+#[derive(Deserialize)]
+struct OneError {
+    code: String,
+    message: String,
+}
+
+/// Why the cluster secret does not log in. Waiting does not help.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnusableSecret {
+    #[error("the cluster secret is only used with https://. Use --user, or the URL http://127.0.0.1:5000 on the node")]
+    PlainHttp,
+    #[error("{0} does not accept the cluster secret: it belongs to another cluster, or the clocks differ")]
+    Refused(String),
+}
+
+/// No node has answered, or none can serve the request for now. This has an exit status of its own.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(in crate::cli) struct NoAnswer(pub(in crate::cli) String);
+
+/// Why a request failed.
+pub(in crate::cli) enum Failure {
+    /// The same request would fail again.
+    Final(anyhow::Error),
+    /// No node answered, or it was busy.
+    Temporary(anyhow::Error),
+}
+
+impl Failure {
+    /// The reason.
+    pub(in crate::cli) fn into_error(self) -> anyhow::Error {
+        match self {
+            Self::Final(error) | Self::Temporary(error) => error,
+        }
+    }
+}
+
+/// The context of an error that was temporary, but lasted too long.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::cli) enum GaveUp {
+    AfterAMinute,
+    /// The registry wants no requests for longer than that.
+    AtOnce,
+}
+
+impl fmt::Display for GaveUp {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::AfterAMinute => "gave up after a minute",
+            Self::AtOnce => "stopped (run this again later to continue)",
+        })
+    }
+}
+
+/// Returns the response if its status is a success.
+///
+/// # Errors
+/// The error that the node reported.
+pub(in crate::cli) async fn succeeded(answer: Response) -> Result<Response, Failure> {
+    let status = answer.status();
+    let is_final = status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
+    accepted(answer).await.map_err(if is_final { Failure::Final } else { Failure::Temporary })
+}
+
+/// Repeats work that fails temporarily for up to a minute after the first failure, as during an election or while a node
+/// restarts.
+///
+/// # Errors
+/// The last failure; with the context [`GaveUp`] if it was temporary.
+pub(in crate::cli) async fn patiently<T>(mut work: impl AsyncFnMut() -> Result<T, Failure>) -> anyhow::Result<T> {
+    let (mut failing_since, mut last) = (None, String::new());
+    loop {
+        let result = work().await;
+        // Not since the beginning: the first node may have failed in the middle of a large blob.
+        let since = *failing_since.get_or_insert_with(Instant::now);
+        match result {
+            Ok(done) => return Ok(done),
+            Err(Failure::Final(error)) => return Err(error),
+            Err(Failure::Temporary(error)) if error.is::<UnusableSecret>() => return Err(error),
+            Err(Failure::Temporary(error)) if since.elapsed() > PATIENCE => {
+                return Err(error.context(GaveUp::AfterAMinute));
+            }
+            Err(Failure::Temporary(error)) => {
+                let reason = format!("{error:#}");
+                if reason != last {
+                    complain(format_args!("{reason}; trying again"));
+                    last = reason;
+                }
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns the response if its status is a success.
+///
+/// # Errors
+/// The error that the node reported.
+pub(in crate::cli) async fn accepted(answer: Response) -> anyhow::Result<Response> {
+    let status = answer.status();
+    if status.is_success() {
+        return Ok(answer);
+    }
+    let body = answer.text().await.unwrap_or_default();
+    let advice = match status {
+        StatusCode::UNAUTHORIZED => ". Run `flotilla login URL`, or use --user NAME or --secret-file FILE",
+        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
+            bail!(NoAnswer(refusal(status, &body)))
+        }
+        _ => "",
+    };
+    bail!("{}{advice}", refusal(status, &body))
+}
+
+/// The reason in the body of an error.
+pub(in crate::cli) fn refusal(status: StatusCode, body: &str) -> String {
+    match serde_json::from_str::<Errors>(body) {
+        Ok(Errors { errors }) if !errors.is_empty() => {
+            let reason = |error: OneError| match error.code.as_str() {
+                // The code for everything that has no code in the specification. It would not help the user.
+                "UNSUPPORTED" => error.message,
+                code => format!("{} ({code})", error.message),
+            };
+            let reasons: Vec<_> = errors.into_iter().map(reason).collect();
+            reasons.join("; ")
+        }
+        _ => {
+            let advice = if status == StatusCode::NOT_FOUND { " (is this a node of Flotilla?)" } else { "" };
+            format!("status {status}: {}{advice}", body.chars().take(200).collect::<String>().trim())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_told_in_the_nodes_own_words() {
+        let body = r#"{"errors":[{"code":"DENIED","message":"tag v1 is immutable","detail":null}]}"#;
+        assert_eq!(refusal(StatusCode::FORBIDDEN, body), "tag v1 is immutable (DENIED)");
+        assert_eq!(refusal(StatusCode::BAD_GATEWAY, "<html>"), "status 502 Bad Gateway: <html>");
+    }
+
+    #[tokio::test]
+    async fn a_secret_that_cannot_be_used_is_not_tried_again() {
+        let mut attempts = 0;
+        let result: anyhow::Result<()> = patiently(async || {
+            attempts += 1;
+            Err(Failure::Temporary(anyhow::Error::new(UnusableSecret::PlainHttp).context("cannot ask the node")))
+        })
+        .await;
+        assert!(result.is_err() && attempts == 1);
+    }
+}

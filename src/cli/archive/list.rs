@@ -1,0 +1,77 @@
+//! `flotilla export list`: the exports that an archive has.
+
+use serde::{Deserialize, Serialize};
+
+use super::layout::{CREATED, DOCUMENTS, Destination, EXPORTS, Index, LOST, PART};
+use super::store::Archive;
+use crate::cli::output::{Format, table};
+
+/// Print the exports in an archive, newest first. `flotilla import --revision` restores one of them.
+#[derive(Debug, clap::Args)]
+pub(super) struct ListExports {
+    /// A directory, or s3://BUCKET/PREFIX
+    archive: String,
+
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ListedExports {
+    exports: Vec<ListedExport>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ListedExport {
+    time: String,
+    revision: u64,
+    /// The glob of `--repository`.
+    repositories: String,
+    tags: usize,
+    /// Whether it has users, access rules, policies and settings.
+    everything: bool,
+    /// How many blobs and manifests the registry had lost. Exports of releases before 0.13 do not say.
+    lost: Option<u64>,
+}
+
+impl ListExports {
+    pub(super) async fn run(&self) -> anyhow::Result<()> {
+        let archive = Archive::open(&self.archive)?;
+        let mut exports = Vec::new();
+        for file in archive.list(EXPORTS).await? {
+            exports.extend(ListedExport::of(&archive.get(file.location.as_ref()).await?));
+        }
+        exports.sort_by(|one, other| other.time.cmp(&one.time));
+        self.format.show(&ListedExports { exports }, |ListedExports { exports }| {
+            let mut table = table(["time", "revision", "repositories", "tags", "everything", "lost blobs"]);
+            table.add_rows(exports.iter().map(ListedExport::row));
+            if table.is_empty() { format!("{archive} has no exports.") } else { table.trim_fmt() }
+        })
+    }
+}
+
+impl ListedExport {
+    /// `None` if the index only lists what `--since` has left out.
+    fn of(index: &Index) -> Option<Self> {
+        let names = index.manifests.iter().filter_map(|entry| Destination::parse(entry.reference()?));
+        Some(Self {
+            time: index.annotations.get(CREATED).cloned().unwrap_or_default(),
+            revision: index.revision().filter(|_| !index.is_elsewhere())?,
+            repositories: index.annotations.get(PART).map_or("**", String::as_str).to_owned(),
+            tags: names.filter(|name| name.tag.is_some()).count(),
+            everything: index.manifests.iter().any(|entry| entry.media_type == DOCUMENTS),
+            lost: index.annotations.get(LOST).and_then(|lost| lost.parse().ok()),
+        })
+    }
+
+    fn row(&self) -> [String; 6] {
+        [
+            self.time.clone(),
+            self.revision.to_string(),
+            self.repositories.clone(),
+            self.tags.to_string(),
+            if self.everything { "yes" } else { "no" }.to_owned(),
+            self.lost.map_or("?".to_owned(), |lost| lost.to_string()),
+        ]
+    }
+}

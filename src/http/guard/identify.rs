@@ -1,0 +1,150 @@
+//! The part of the guard that finds out who sent a request, and asks clients to log in.
+
+use std::sync::Arc;
+
+use actix_web::dev::ServiceRequest;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{COOKIE, HeaderValue, WWW_AUTHENTICATE};
+use actix_web::{HttpMessage as _, ResponseError as _};
+use flotilla_raft::RepositoryName;
+
+use super::{Guard, PAGE_CHALLENGE};
+use crate::access::{Client, LoginError, OPERATOR, Reason, credentials, token};
+use crate::documents::access::Permission;
+use crate::http::connection::Connection;
+use crate::http::cookies::Cookie;
+use crate::http::error::{Code, HttpError};
+use crate::http::record::Record;
+use crate::http::route::{accepts_session, is_page};
+
+impl Guard {
+    /// Identifies the client and checks that it may send this request. Returns the reason as well, if it needs one. The
+    /// response does not depend on whether the repository exists.
+    pub(super) async fn identify(
+        &self,
+        request: &ServiceRequest,
+        authorization: Option<&[u8]>,
+        connection: &Connection,
+        needed: Option<Permission>,
+        repository: Option<&RepositoryName>,
+        record: &mut Record,
+    ) -> Result<(Arc<Client>, Option<Reason>), HttpError> {
+        let is_password = authorization.is_some_and(|value| credentials(value, "basic").is_some());
+        if is_password && self.access.is_required() {
+            self.check_password_is_private(connection)?;
+        }
+        let scope = || needed.and_then(|needed| token::scope(needed, repository));
+        let log_in = |error: HttpError, reason| match self.check_password_is_private(connection) {
+            Ok(()) => match self.challenge(request, scope().as_deref(), reason) {
+                Some(challenge) => error.header(WWW_AUTHENTICATE, challenge),
+                None => error,
+            },
+            // There is no way to log in here.
+            Err(error) => error,
+        };
+        let identified = match self.session(request, connection).filter(|_| authorization.is_none()) {
+            Some(cookie) => Box::pin(self.access.resume_session(cookie, connection.address)).await,
+            None => self.access.identify(authorization, connection.address).await,
+        };
+        // Until this node has all accounts, it takes right passwords for wrong ones.
+        if identified.is_err() {
+            self.check_caught_up()?;
+        }
+        let client = match identified {
+            Ok(client) => client,
+            Err(error @ (LoginError::InvalidToken | LoginError::Malformed)) => {
+                return Err(log_in(error.into(), Some("invalid_token")));
+            }
+            Err(error) => {
+                let error = HttpError::from(error);
+                return Err(if error.status_code() == StatusCode::UNAUTHORIZED { log_in(error, None) } else { error });
+            }
+        };
+        if !client.is_anonymous() {
+            record.note(|audited| audited.client = Some(client.clone()));
+        }
+        // Also for the page that shows a refusal.
+        request.extensions_mut().insert(client.clone());
+        if &**client.name() == OPERATOR {
+            self.check_password_is_private(connection)?;
+        }
+        // Clients choose how to log in by these responses, so they are the same where anonymous clients may pull.
+        let is_general =
+            repository.is_none() && matches!(needed, None | Some(Permission::Pull)) && !is_page(request.path());
+        if is_general && client.is_anonymous() && !client.has_token() {
+            return Err(log_in(HttpError::unauthorized("log in first"), None));
+        }
+        // An access token is for repositories, and says nothing else about its account.
+        if needed.is_none() && client.has_token() && request.path().starts_with("/api/") {
+            return Err(log_in(HttpError::unauthorized("an access token is not valid for this; log in"), None));
+        }
+        let Some(needed) = needed else { return Ok((client, None)) };
+        if let Some(reason) = client.reason(needed, repository) {
+            return Ok((client, Some(reason)));
+        }
+        let what = match repository {
+            Some(repository) => format!("{needed} {repository}"),
+            None => format!("do this: it needs the permission {needed}"),
+        };
+        if client.is_anonymous() || !client.has_scope(needed, repository) {
+            let reason = client.has_token().then_some("insufficient_scope");
+            let message = match client.is_anonymous() {
+                true if repository.is_none() => format!("log in first: this needs the permission {needed}"),
+                true => format!("anonymous clients may not {what}; log in"),
+                false => "the access token is not valid for this; log in again".to_owned(),
+            };
+            return Err(log_in(HttpError::unauthorized(message), reason));
+        }
+        if let Some(reason) = Box::pin(self.access.role(&client.identity, needed, repository)).await? {
+            return Ok((client, Some(reason)));
+        }
+        let near_miss = client.near_miss(needed, repository);
+        let message =
+            format!("{} may not {what}{near_miss}; an administrator can change the access rules", client.name());
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+    }
+
+    /// The cookie of a session, where it counts.
+    fn session<'a>(&self, request: &'a ServiceRequest, connection: &Connection) -> Option<&'a str> {
+        let counts = request.headers().contains_key(COOKIE)
+            && accepts_session(request.path())
+            && (connection.is_private || self.accepts_insecure);
+        counts.then(|| Cookie::session(&self.url(request)?).get(request.headers())).flatten()
+    }
+
+    /// Refuses passwords that somebody else could read.
+    ///
+    /// # Errors
+    /// 403.
+    pub(crate) fn check_password_is_private(&self, connection: &Connection) -> Result<(), HttpError> {
+        if connection.is_private || self.accepts_insecure {
+            return Ok(());
+        }
+        let reason = format!("logging in needs HTTPS, but {} used plain HTTP", connection.address);
+        let remedy = "Set `tls.enabled`. If that address is a TLS proxy, add it to `trusted_proxies` instead";
+        self.access.refusals().note("plain HTTP", reason, remedy.to_owned());
+        let message = "logging in needs HTTPS, or anyone on the network could read the password: use https://, add the TLS \
+                       proxy to trusted_proxies, or set auth = insecure";
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+    }
+
+    /// The scheme, host and port that the client used; `None` if it sent no valid host.
+    pub(crate) fn url(&self, request: &ServiceRequest) -> Option<String> {
+        Connection::url(request, &self.trusted_proxies)
+    }
+
+    /// Tells clients where to get an access token.
+    fn challenge(&self, request: &ServiceRequest, scope: Option<&str>, error: Option<&str>) -> Option<HeaderValue> {
+        if is_page(request.path()) {
+            return Some(PAGE_CHALLENGE);
+        }
+        let (realm, service) = (self.url(request)?, self.access.cluster().ok()?);
+        let mut challenge = format!("Bearer realm=\"{realm}/token\",service=\"{service}\"");
+        for (name, value) in [("scope", scope), ("error", error)] {
+            if let Some(value) = value {
+                challenge.push_str(&format!(",{name}=\"{value}\""));
+            }
+        }
+        HeaderValue::try_from(challenge).ok()
+    }
+}

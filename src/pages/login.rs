@@ -1,0 +1,221 @@
+//! Logging in with a password or through an issuer, and logging out.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use actix_web::http::StatusCode;
+use actix_web::http::header::{LOCATION, WWW_AUTHENTICATE};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError as _, web};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use maud::{Markup, html};
+use percent_encoding::utf8_percent_encode;
+use sha2::{Digest as _, Sha256};
+
+use super::{HTML, IN_QUERY, Live, capitalized, layout, public_url};
+use crate::access::{Callback, Client, SESSION_LIFETIME, SIGN_ON_LIMIT};
+use crate::documents::access::Permission;
+use crate::http::body::read_body;
+use crate::http::cookies::Cookie;
+use crate::http::error::{Code, HttpError};
+use crate::http::guard::PAGE_CHALLENGE;
+use crate::http::record::HandlerNotes;
+use crate::http::request::{client, connection, query};
+use crate::node::Node;
+
+/// The maximum size of a form, in bytes.
+const FORM_MAX: u64 = 16 << 10;
+
+/// The longest address of a page to return to, in bytes. It has to fit into a cookie.
+const NEXT_MAX: usize = 1500;
+
+/// `GET /login`
+pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let client = client(&request)?;
+    // A browser only forgets a password for Basic authentication when it is refused.
+    if !client.has_session() && query(&request, "not").is_some_and(|name| *name == **client.name()) {
+        return Err(HttpError::unauthorized("log in first").header(WWW_AUTHENTICATE, PAGE_CHALLENGE));
+    }
+    let wanted = query(&request, "next");
+    let next = next(wanted.as_deref());
+    if client.has_session() || client.is_unrestricted() {
+        return Ok(see(next).finish());
+    }
+    node.guard.check_password_is_private(&connection(&request)?)?;
+    form(&node, next, "", None).await
+}
+
+/// `POST /login`
+pub(super) async fn with_password(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let (connection, access) = (connection(&request)?, node.guard.access());
+    node.guard.check_password_is_private(&connection)?;
+    let fields = fields(&node, &request, payload).await?;
+    let field = |name: &str| fields.get(name).map_or("", String::as_str);
+    let (name, password, next) = (field("name"), field("password"), next(Some(field("next"))));
+    let login = access.claimed_account(name, password);
+    request.extensions_mut().insert(HandlerNotes { login, ..HandlerNotes::default() });
+    let logged_in = access.log_in(name, password, connection.address).await.map_err(HttpError::from);
+    match logged_in.and_then(|client| welcome(&node, &request, client, next)) {
+        Ok(mut response) => Ok(response.finish()),
+        Err(error) => form(&node, next, name, Some(error)).await,
+    }
+}
+
+/// `GET /login/with/{issuer}`
+pub(super) async fn with_issuer(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    issuer: web::Path<String>,
+) -> Result<HttpResponse, HttpError> {
+    node.guard.check_password_is_private(&connection(&request)?)?;
+    let wanted = query(&request, "next");
+    let next = next(wanted.as_deref());
+    match node.guard.access().begin_sign_on(&issuer, next.to_owned()).await {
+        Ok((url, begun)) => {
+            let cookie = Cookie::sign_on(&public_url(&request)).set(&begun, SIGN_ON_LIMIT);
+            Ok(see(url.as_str()).append_header(cookie).finish())
+        }
+        Err(error) => form(&node, next, "", Some(error.into())).await,
+    }
+}
+
+/// `GET /login/callback/{issuer}`
+pub(super) async fn callback(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    issuer: web::Path<String>,
+    callback: web::Query<Callback>,
+) -> Result<HttpResponse, HttpError> {
+    node.guard.check_password_is_private(&connection(&request)?)?;
+    let cookie = Cookie::sign_on(&public_url(&request));
+    let finished = node.guard.access().finish_sign_on(&issuer, cookie.get(request.headers()), callback.into_inner());
+    match finished.await.map_err(HttpError::from).and_then(|(client, next)| welcome(&node, &request, client, &next)) {
+        Ok(mut response) => Ok(response.append_header(cookie.delete()).finish()),
+        Err(error) => form(&node, "/", "", Some(error)).await,
+    }
+}
+
+/// `POST /logout`
+pub(super) async fn log_out(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    if client(&request)?.has_session() {
+        check_form(&node, &request, payload).await?;
+    }
+    Ok(see("/").append_header(Cookie::session(&public_url(&request)).delete()).finish())
+}
+
+/// The address of the login page that leads to another page afterwards.
+pub(super) fn address(next: &str) -> String {
+    format!("/login?next={}", utf8_percent_encode(next, IN_QUERY))
+}
+
+/// A redirect after which browsers send GET, and so never repeat a password.
+pub(super) fn see(location: &str) -> HttpResponseBuilder {
+    let mut response = HttpResponse::SeeOther();
+    response.insert_header((LOCATION, location));
+    response
+}
+
+/// A hidden field that only pages of this session can know, against cross-site request forgery.
+pub(super) fn proof_field(request: &HttpRequest) -> Markup {
+    html! { input type="hidden" name="proof" value=[proof(request)]; }
+}
+
+/// Reads a form that must have the [`proof_field`].
+///
+/// # Errors
+/// 403 if it has not.
+pub(super) async fn check_form(node: &Node, request: &HttpRequest, payload: web::Payload) -> Result<(), HttpError> {
+    let sent = fields(node, request, payload).await?.remove("proof");
+    // The time that it takes to compare hashes says nothing about the proof.
+    if sent.zip(proof(request)).is_some_and(|(sent, right)| Sha256::digest(sent) == Sha256::digest(right)) {
+        return Ok(());
+    }
+    let message = "this form does not belong to your session: load the page again";
+    Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+}
+
+fn proof(request: &HttpRequest) -> Option<String> {
+    let session = Cookie::session(&public_url(request)).get(request.headers())?;
+    Some(URL_SAFE_NO_PAD.encode(Sha256::digest(format!("form:{session}"))))
+}
+
+async fn fields(
+    node: &Node,
+    request: &HttpRequest,
+    payload: web::Payload,
+) -> Result<HashMap<String, String>, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(request, payload, FORM_MAX, node.config.body_timeout, &mut memory).await?;
+    Ok(form_urlencoded::parse(&body).into_owned().collect())
+}
+
+/// The page to show after a login. Only our own pages qualify, or links to this registry could lead anywhere.
+fn next(wanted: Option<&str>) -> &str {
+    let is_page = |path: &str| path.starts_with("/ui/") || path.starts_with("/?");
+    let is_plain = |path: &str| path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    wanted.filter(|path| path.len() <= NEXT_MAX && is_page(path) && is_plain(path)).unwrap_or("/")
+}
+
+/// Begins a session.
+fn welcome(
+    node: &Node,
+    request: &HttpRequest,
+    client: Arc<Client>,
+    next: &str,
+) -> Result<HttpResponseBuilder, HttpError> {
+    let session = node.guard.access().begin_session(&client)?;
+    // The start page would only refuse them. This one explains why.
+    let is_lost = next == "/" && (client.lacks_groups || !client.may(Permission::Pull, None));
+    let mut response = see(if is_lost { "/ui/account" } else { next });
+    response.append_header(Cookie::session(&public_url(request)).set(&session, SESSION_LIFETIME));
+    request.extensions_mut().insert(HandlerNotes { client: Some(client), ..HandlerNotes::default() });
+    Ok(response)
+}
+
+/// The login page, with the reason why the last attempt failed.
+async fn form(node: &Node, next: &str, name: &str, error: Option<HttpError>) -> Result<HttpResponse, HttpError> {
+    let issuers = node.guard.access().sign_on_choices().await?;
+    let encoded_next = utf8_percent_encode(next, IN_QUERY);
+    let content = html! { div.login {
+        h1 { "Log in" }
+        @if let Some(error) = &error { p.verdict.bad role="alert" { (capitalized(&error.message())) "." } }
+        // The cookie of the login must be set for the host to which the issuer returns.
+        @for (issuer, url) in &issuers {
+            a.button.primary href={ (url) "/login/with/" (issuer) "?next=" (encoded_next) } { "Log in with " (issuer) }
+        }
+        @if !issuers.is_empty() { p.count { "Or with an account of this registry:" } }
+        form method="post" action="/login" {
+            input type="hidden" name="next" value=(next);
+            label { "Name" input name="name" value=(name) autocomplete="username" autocapitalize="none" required; }
+            label { "Password" input type="password" name="password" autocomplete="current-password" required; }
+            button.primary[issuers.is_empty()] { "Log in" }
+        }
+    } };
+    let status = error.map_or(StatusCode::OK, |error| error.status_code());
+    Ok(HttpResponse::build(status).content_type(HTML).body(layout("Log in", Live::No, None, &content)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_only_leads_to_our_own_pages() {
+        for own in ["/", "/?search=a", "/ui/repositories/a/b?image=sha256:0a&with=v1"] {
+            assert_eq!(next(Some(own)), own);
+        }
+        let long = format!("/ui/{}", "a".repeat(NEXT_MAX));
+        for other in ["https://a.example", "//a.example", "/\\a.example", "/ui/\\a", "/ui/\r\na: b", "/v2/", "", &long]
+        {
+            assert_eq!(next(Some(other)), "/", "{other}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! What people do about their own accounts, and what administrators do about those of others.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::client::{Method, Way};
+use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::fixture::{GROWN, on_own_cluster};
+use chaos_tests::image::Image;
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+use serde_json::json;
+
+use super::on_protected;
+use super::visitor::Visitor;
+use crate::fixture::{RUNTIME, add, command, want};
+
+/// `htpasswd -nbB dora wonderland`, as Windows saves it.
+const HTPASSWD: &str =
+    "\u{feff}# The old registry\r\ndora:$2y$05$Zm9vYmFyYmF6cXV4MTIzNO3jQiUBW4DKRd8pjFZAyHLw6NM7S4Pie\r\n";
+
+/// Runs a command with the cluster secret: whether it succeeded, and what it said.
+async fn operate(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String)> {
+    let secret = cluster.secret_file();
+    command(cluster, &[arguments, &["--secret-file", secret.to_str().context("a path")?]].concat()).await
+}
+
+async fn import_dora(cluster: &Cluster) -> Result<(bool, String)> {
+    let file = cluster.folder().join("htpasswd");
+    fs::write(&file, HTPASSWD)?;
+    operate(cluster, &["user", "import", file.to_str().context("a path")?]).await
+}
+
+#[test]
+fn users_change_their_password_and_nothing_else() -> Result<()> {
+    on_protected(async |cluster, root| {
+        let (done, said) = import_dora(cluster).await?;
+        ensure!(done, "{said}");
+        let (done, said) = operate(cluster, &["user", "groups", "dora", "--add", "shop"]).await?;
+        ensure!(done, "{said}");
+        root.apply("kind: access\nrules: [{who: ['group:shop'], may: pull, repositories: ['shop/**']}]").await?;
+        for repository in ["shop/cart", "team/app"] {
+            root.push(repository, "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+        }
+        let (dora, node) = (cluster.client().logged_in("dora", "wonderland"), &cluster.node(0).url);
+        let listed = dora.get("/api/v1/repositories").await?.expect(&[200])?.text();
+        ensure!(listed.contains("shop/cart") && !listed.contains("team"), "{listed}");
+        let mut browser = Visitor::logged_in(node, "dora", "wonderland").await?;
+        let token = browser.token(node).await?;
+        let personal = cluster.client().logged_in("token", &token);
+
+        for (client, body, status) in [
+            (&dora, json!({"current": "wrong", "new": "looking-glass"}), 403),
+            (&personal, json!({"current": token, "new": "looking-glass"}), 403),
+            (&dora, json!({"current": "wonderland", "new": "short"}), 400),
+            (&dora, json!({"current": "wonderland", "new": "looking-glass", "groups": ["admins"]}), 400),
+            (&dora, json!({"current": "wonderland", "new": "looking-glass"}), 200),
+        ] {
+            want(client, Method::PUT, "/api/v1/account/password", &[], body.to_string(), &[status]).await?;
+        }
+        let profile = cluster.client().logged_in("dora", "looking-glass").get("/api/v1/account").await?.json();
+        ensure!(profile["groups"] == json!(["shop"]) && profile["permissions"] == json!(["pull shop/**"]), "{profile}");
+        dora.get("/v2/").await?.expect(&[401])?;
+        personal.get("/v2/").await?.expect(&[401])?;
+        ensure!(!browser.has_session(node).await?);
+        Ok(())
+    })
+}
+
+#[test]
+fn what_older_nodes_would_not_understand_waits_for_the_upgrade() -> Result<()> {
+    let Some(former) = tools::former()? else { return Ok(()) };
+    RUNTIME.block_on(on_own_cluster(
+        Options { auth: true, binary: Some(former), ..Options::default() },
+        async |cluster| {
+            let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
+            let upgrade = async |node: usize| {
+                cluster.node(node).stop().await?;
+                cluster.node(node).set_program(&binary()?);
+                cluster.node(node).restart()?;
+                cluster.wait_ready(GROWN).await
+            };
+            upgrade(0).await?;
+            let (root, node) = (cluster.client().only(0).logged_in("root", &password), &cluster.node(0).url);
+            let mut browser = Visitor::logged_in(node, "root", &password).await?;
+            let issuer = "{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}";
+            let mut attempts = async || {
+                let replies = [
+                    browser.ask_for_token(node).await?,
+                    root.send(Method::PUT, "/api/v1/documents", &[], issuer.into()).await?,
+                    root.send(Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#.into()).await?,
+                ];
+                let mut results = replies.map(|reply| (reply.status == 200, reply.text())).to_vec();
+                results.push(import_dora(cluster).await?);
+                anyhow::Ok(results)
+            };
+            for (done, said) in attempts().await? {
+                ensure!(!done && said.contains("upgrade"), "{said}");
+            }
+            upgrade(1).await?;
+            upgrade(2).await?;
+            until_ok(GROWN, "the level is raised", async || {
+                Ok(root.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
+            })
+            .await?;
+            for (done, said) in attempts().await? {
+                ensure!(done, "{said}");
+            }
+            Ok(())
+        },
+    ))
+}

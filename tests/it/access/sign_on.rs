@@ -1,0 +1,237 @@
+//! Single sign-on with a real issuer, sessions and personal tokens. `tests/it/clients` has the same with a real browser.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::client::{Client, Method, Reply, Way};
+use chaos_tests::cluster::Cluster;
+use chaos_tests::image::Image;
+use chaos_tests::issuer::{self, CLIENT_SECRET, Issuer};
+use chaos_tests::process::Signal;
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+use reqwest::Url;
+
+use super::visitor::{Visitor, location, login_form};
+use super::{on_protected_with, token};
+use crate::fixture::{SOON, add, want};
+
+/// No request has this host, so a redirect URI with it cannot have come from one.
+const REGISTRY: &str = "https://registry.example";
+
+struct Setup<'a> {
+    cluster: &'a Cluster,
+    root: &'a Client,
+    issuer: Issuer,
+    secret_file: &'a Path,
+}
+
+impl Setup<'_> {
+    fn url(&self, node: usize) -> &str {
+        &self.cluster.node(node).url
+    }
+
+    async fn visitor(&self, person: &str) -> Result<Visitor> {
+        Visitor::signed_on(self.url(0), &self.issuer, person).await
+    }
+
+    fn client(&self, token: &str) -> Client {
+        self.cluster.client().logged_in("token", token)
+    }
+}
+
+fn with_issuer(test: impl AsyncFnOnce(Setup<'_>) -> Result<()>) -> Result<()> {
+    let Some([program]) = tools::find([issuer::PROGRAM])? else { return Ok(()) };
+    let secrets = issuer::secrets_dir(CLIENT_SECRET)?;
+    on_protected_with(&["--secrets-dir", secrets.path().to_str().context("a path")?], async |cluster, root| {
+        let issuer = Issuer::start_for(program, REGISTRY).await?;
+        root.apply(&issuer.documents(REGISTRY)).await?;
+        test(Setup { cluster, root, issuer, secret_file: &secrets.path().join("issuers/corp-client") }).await
+    })
+}
+
+fn says(reply: Reply, status: u16, words: &str) -> Result<()> {
+    let reply = reply.expect(&[status])?;
+    ensure!(reply.text().contains(words), "{} lacks {words:?}: {}", reply.request, reply.text());
+    Ok(())
+}
+
+fn with_parameter(url: &Url, name: &str, value: &str) -> Url {
+    let mut changed = url.clone();
+    let others = url.query_pairs().filter(|(other, _)| other != name);
+    changed.query_pairs_mut().clear().extend_pairs(others).append_pair(name, value);
+    changed
+}
+
+#[test]
+fn a_login_only_succeeds_in_the_browser_that_began_it() -> Result<()> {
+    with_issuer(async |setup| {
+        ends_on_another_node_after_a_restart(&setup).await.context("another node")?;
+        foreign_responses_are_refused(&setup).await.context("foreign responses")?;
+        only_leads_to_our_pages(&setup).await.context("redirects")?;
+        missing_groups_are_explained(&setup).await.context("Entra ID")?;
+        a_wrong_client_secret_is_a_problem(&setup).await.context("the client secret")
+    })
+}
+
+async fn ends_on_another_node_after_a_restart(setup: &Setup<'_>) -> Result<()> {
+    let mut alice = Visitor::default();
+    let request = alice.begin(setup.url(0), "/ui/repositories/a").await?;
+    for node in setup.cluster.nodes() {
+        node.kill();
+        node.restart()?;
+    }
+    setup.cluster.wait_ready(SOON).await?;
+    let back = Visitor::at_issuer(&setup.issuer, &request, "alice").await?;
+    let mut again = alice.clone();
+    ensure!(location(&alice.get(setup.url(1), &back).await?)? == "/ui/repositories/a");
+    // One group is from a nested claim of the ID token, and the other from the userinfo endpoint.
+    says(alice.get(setup.url(2), "/ui/account").await?, 200, "ops, payments")?;
+    says(again.get(setup.url(2), &back).await?, 403, "refuses the code")
+}
+
+async fn foreign_responses_are_refused(setup: &Setup<'_>) -> Result<()> {
+    let (node, issuer) = (setup.url(0), &setup.issuer);
+    for (name, person, reason) in [
+        ("state", "alice", "did not begin in this window"),
+        ("nonce", "alice", "belongs to another login"),
+        ("code_challenge", "alice", "refuses the code"),
+        ("unused", "nobody", "access_denied (no such person)"),
+    ] {
+        let mut visitor = Visitor::default();
+        let request = with_parameter(&visitor.begin(node, "/").await?, name, &"a".repeat(43));
+        let back = Visitor::at_issuer(issuer, &request, person).await?;
+        says(visitor.get(node, &back).await?, 403, reason).context(name)?;
+        ensure!(!visitor.has_session(node).await?, "{name}");
+    }
+    let mut visitor = Visitor::default();
+    let back = Visitor::at_issuer(issuer, &visitor.begin(node, "/").await?, "alice").await?;
+    says(Visitor::default().get(node, &back).await?, 403, "did not begin in this window")?;
+    says(visitor.get(node, &back.replace("iss=http", "iss=https")).await?, 403, "from another issuer")?;
+    // None of this has used up the code.
+    visitor.get(node, &back).await?.expect(&[303])?;
+    Ok(())
+}
+
+async fn only_leads_to_our_pages(setup: &Setup<'_>) -> Result<()> {
+    let headers = [("host", "other.example"), ("x-forwarded-host", "other.example")];
+    let sent = want(&setup.cluster.client(), Method::GET, "/login/with/corp", &headers, "", &[303]).await?;
+    ensure!(location(&sent)?.contains("redirect_uri=https%3A%2F%2Fregistry.example%2Flogin%2Fcallback%2Fcorp&"));
+    let mut visitor = Visitor::default();
+    let request = visitor.begin(setup.url(0), "//other.example").await?;
+    let back = Visitor::at_issuer(&setup.issuer, &request, "alice").await?;
+    ensure!(location(&visitor.get(setup.url(0), &back).await?)? == "/");
+    Ok(())
+}
+
+async fn missing_groups_are_explained(setup: &Setup<'_>) -> Result<()> {
+    let mut bob = Visitor::default();
+    let back = Visitor::at_issuer(&setup.issuer, &bob.begin(setup.url(0), "/").await?, "bob").await?;
+    ensure!(location(&bob.get(setup.url(0), &back).await?)? == "/ui/account");
+    says(bob.get(setup.url(1), "/ui/account").await?, 200, "you are in too many")
+}
+
+async fn a_wrong_client_secret_is_a_problem(setup: &Setup<'_>) -> Result<()> {
+    fs::write(setup.secret_file, "outdated")?;
+    let mut alice = Visitor::default();
+    let back = Visitor::at_issuer(&setup.issuer, &alice.begin(setup.url(0), "/").await?, "alice").await?;
+    says(alice.get(setup.url(0), &back).await?, 403, "flotilla status")?;
+    until_ok(SOON, "it is reported", async || says(setup.root.get("/api/v1/cluster").await?, 200, "invalid_client"))
+        .await?;
+    // The file is read for each login.
+    fs::write(setup.secret_file, CLIENT_SECRET)?;
+    setup.visitor("alice").await.map(drop)
+}
+
+#[test]
+fn sessions_and_tokens_do_no_more_than_they_should() -> Result<()> {
+    with_issuer(async |mut setup| {
+        a_session_changes_nothing(&setup).await.context("sessions")?;
+        a_token_makes_no_other(&setup).await.context("further tokens")?;
+        a_revocation_ends_everything(&setup).await.context("revocations")?;
+        a_token_expires(&setup).await.context("expiry")?;
+        all_works_while_the_issuer_hangs(&mut setup).await.context("without the issuer")
+    })
+}
+
+async fn a_session_changes_nothing(setup: &Setup<'_>) -> Result<()> {
+    let (mut alice, node) = (setup.visitor("alice").await?, setup.url(1));
+    alice.get(node, "/").await?.expect(&[200])?;
+    alice.get(node, "/api/v1/watch?wait=0").await?.expect(&[200])?;
+    for (method, path) in [
+        (Method::POST, "/v2/payments/app/blobs/uploads/"),
+        (Method::POST, "/api/v1/transactions"),
+        (Method::PUT, "/api/v1/account/password"),
+        (Method::GET, "/v2/_catalog"),
+    ] {
+        alice.send(method, node, path, "{}").await?.expect(&[401])?;
+    }
+    let access = alice.get(node, "/token?service=x&scope=repository:payments/app:push").await?.json();
+    let bearer = setup.cluster.client().authorized(&format!("Bearer {}", access["token"].as_str().context("a token")?));
+    bearer.post("/v2/payments/app/blobs/uploads/").await?.expect(&[401])?;
+
+    let foreign = setup.visitor("bob").await?.proof(node).await?;
+    for path in ["/ui/account/token", "/logout"] {
+        for form in ["", "proof=", &foreign] {
+            says(alice.send(Method::POST, node, path, form).await?, 403, "does not belong to your session")?;
+        }
+        alice.get(node, path).await?.expect(&[405])?;
+    }
+    let proof = alice.proof(node).await?;
+    alice.send(Method::POST, node, "/logout", &proof).await?.expect(&[303])?;
+    ensure!(!alice.has_session(node).await?);
+    Ok(())
+}
+
+async fn a_token_makes_no_other(setup: &Setup<'_>) -> Result<()> {
+    let (mut alice, node) = (setup.visitor("alice").await?, setup.url(1));
+    let personal = alice.token(node).await?;
+    let client = setup.client(&personal);
+    client.push("payments/app", "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+    says(client.get("/api/v1/repositories/payments/app/tags/v1/history").await?, 200, "user:corp/alice")?;
+    says(client.post("/ui/account/token").await?, 403, "token is not enough")?;
+    let mut other = Visitor::default();
+    says(other.send(Method::POST, node, "/login", &login_form("token", &personal)).await?, 403, "is not enough")?;
+    other.cookies.insert("flotilla-session".to_owned(), personal.trim_start_matches("flotilla-user-").to_owned());
+    ensure!(!other.has_session(node).await?, "a token counts as a cookie");
+    let cookie = format!("flotilla-user-{}", alice.cookies["flotilla-session"]);
+    says(setup.client(&cookie).get("/v2/").await?, 401, "incomplete or from another registry")
+}
+
+async fn a_revocation_ends_everything(setup: &Setup<'_>) -> Result<()> {
+    let (mut alice, mut bob) = (setup.visitor("alice").await?, setup.visitor("bob").await?);
+    let personal = setup.client(&alice.token(setup.url(0)).await?);
+    let access = token(&personal, &["repository:payments/app:pull"]).await?;
+    let access = setup.cluster.client().authorized(&format!("Bearer {access}"));
+    access.manifest("payments/app", "v1").await?.expect(&[200])?;
+    want(&personal, Method::POST, "/api/v1/revocations", &[], r#"{"user": "corp/bob"}"#, &[403]).await?;
+    want(setup.root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "corp/alice"}"#, &[200]).await?;
+    for node in 0..3 {
+        says(personal.only(node).get("/v2/").await?, 401, "was revoked")?;
+        access.only(node).manifest("payments/app", "v1").await?.expect(&[401])?;
+        ensure!(!alice.has_session(setup.url(node)).await? && bob.has_session(setup.url(node)).await?);
+    }
+    let new = setup.visitor("alice").await?.token(setup.url(1)).await?;
+    setup.client(&new).manifest("payments/app", "v1").await?.expect(&[200])?;
+    Ok(())
+}
+
+async fn a_token_expires(setup: &Setup<'_>) -> Result<()> {
+    let personal = setup.client(&setup.visitor("alice").await?.token(setup.url(0)).await?);
+    let documents = setup.issuer.documents(REGISTRY);
+    setup.root.apply(&documents.replace("7d", "1s")).await?;
+    let refused = until_ok(SOON, "it expires", async || Ok(personal.get("/v2/").await?.expect(&[401])?)).await?;
+    ensure!(refused.text().contains("expired") && refused.text().contains("/ui/account"), "{}", refused.text());
+    setup.root.apply(&documents).await.map(drop)
+}
+
+async fn all_works_while_the_issuer_hangs(setup: &mut Setup<'_>) -> Result<()> {
+    let mut alice = setup.visitor("alice").await?;
+    setup.issuer.send(Signal::Stop)?;
+    let personal = setup.client(&alice.token(setup.url(1)).await?);
+    personal.push("payments/app", "v2", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+    says(Visitor::default().get(setup.url(2), "/login").await?, 200, "Log in with corp")?;
+    let password = add(setup.cluster, &["user", "add", "carol", "--admin"]).await?;
+    says(Visitor::logged_in(setup.url(2), "carol", &password).await?.get(setup.url(0), "/").await?, 200, "payments/app")
+}
