@@ -15,7 +15,7 @@ const PAGE: &str = "docs/api-reference.md";
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Tags and repositories", &["repositories", "transactions", "images", "watch"]),
     ("Documents", &["documents"]),
-    ("Logins and audit", &["token", "access", "audit"]),
+    ("Logins and audit", &["token", "account", "revocations", "access", "audit"]),
     ("Admission and blocks", &["admission", "blocks", "running"]),
     ("Retention and garbage collection", &["retention", "gc"]),
     ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
