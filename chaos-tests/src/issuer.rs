@@ -67,7 +67,7 @@ impl Issuer {
         Ok(issuer)
     }
 
-    /// The documents that let its people log in to a registry: Alice may push everywhere, and Bob may do nothing. The
+    /// The documents that let its people log in to a registry: Alice may manage all repositories, and Bob may do nothing. The
     /// secret is in the file `corp-client`.
     pub fn documents(&self, registry_url: &str) -> String {
         format!(
@@ -83,7 +83,7 @@ groups:
 ---
 kind: access
 rules:
-- {{who: ['group:payments'], may: push, repositories: ['**']}}
+- {{who: ['group:payments'], may: manage, repositories: ['**']}}
 - {{who: [anonymous], may: audit}}
 ",
             self.url

@@ -6,7 +6,7 @@ use flotilla_raft::RepositoryName;
 
 use super::Access;
 use super::accounts::{Accounts, Identity, Reason};
-use super::passes::Pass;
+use super::pass::Pass;
 use super::token::Scopes;
 use crate::documents::access::Permission;
 

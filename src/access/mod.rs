@@ -11,6 +11,7 @@ mod accounts;
 mod client;
 mod discovery;
 pub(crate) mod issuers;
+mod pass;
 mod passes;
 pub(crate) mod passwords;
 mod refusals;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::level;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::accounts::{Accounts, Identity};
+use super::pass::Pass;
 use super::{Access, Client, Login, LoginError, token};
 use crate::documents::issuer::TOKEN_LIFETIME_MAX;
 use crate::secret::Purpose;
@@ -22,22 +22,6 @@ const PREFIX: &str = "flotilla-user-";
 
 /// Anything shorter is a password that happens to begin like a token.
 const TOKEN_LENGTH_MIN: usize = 50;
-
-/// The signed content of a session or a personal token. Its encoding is permanent.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Pass {
-    who: String,
-    /// The groups from an issuer, as [`fingerprint`]s: a hundred names would not fit into a cookie.
-    groups: Vec<[u8; 4]>,
-    /// Whether the issuer said that it had left out the groups.
-    lacks_groups: bool,
-    /// What the person had logged in with, as [`token::source_tag`] signs it.
-    source: Vec<u8>,
-    /// The person's last revocation when they logged in. This and the next are milliseconds since the Unix epoch.
-    revoked_ms: u64,
-    issued_ms: u64,
-    expires_ms: u64,
-}
 
 /// Whether a password has the form of a personal token.
 pub(super) fn is_personal_token(password: &str) -> bool {

@@ -21,7 +21,7 @@ const KEPT: Duration = TOKEN_LIFETIME_MAX.saturating_add(Duration::from_secs(24 
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(super) struct Written {
+pub(super) struct RevokedUsers {
     kind: String,
     /// The users who were revoked in the last 31 days.
     users: Vec<Revoked>,
@@ -47,7 +47,7 @@ impl Revocations {
     /// # Errors
     /// It is invalid. The message contains the field.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
-        let Written { users, .. } = yaml(text)?;
+        let RevokedUsers { users, .. } = yaml(text)?;
         let mut revoked = BTreeMap::new();
         for (number, Revoked { name, time }) in users.into_iter().enumerate() {
             if !is_user(&name) {
@@ -76,7 +76,7 @@ impl Revocations {
         *last_ms = now_ms.max(last_ms.saturating_add(1));
         revoked.retain(|_, time_ms| now_ms.saturating_sub(*time_ms) <= KEPT.as_millis() as u64);
         let users = revoked.into_iter().map(|(name, time_ms)| Revoked { name, time: rfc3339(time_ms) }).collect();
-        Ok(serde_saphyr::to_string(&Written { kind: "revocations".to_owned(), users })?)
+        Ok(serde_saphyr::to_string(&RevokedUsers { kind: "revocations".to_owned(), users })?)
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn kinds() -> Map<String, Value> {
         kind::<account::User>("user"),
         kind::<account::Robot>("robot"),
         kind::<issuer::Written>("issuer"),
-        kind::<revocations::Written>("revocations"),
+        kind::<revocations::RevokedUsers>("revocations"),
         kind::<policy::ImagePolicy>("policy"),
         kind::<signer::WrittenSigner>("signer"),
         kind::<block::Block>("block"),

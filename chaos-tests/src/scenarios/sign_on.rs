@@ -54,7 +54,7 @@ async fn login_line(cluster: &Cluster, window: &WebDriver, url: &str) -> anyhow:
     find(By::LinkText("user:corp/alice")).await?.click().await?;
     let button = find(By::XPath("//button[.='Create a token']")).await?;
     let shown = find(By::Tag("main")).await?.text().await?;
-    ensure!(shown.contains("ops, payments") && shown.contains("push **"), "{shown}");
+    ensure!(shown.contains("ops, payments") && shown.contains("manage **"), "{shown}");
     button.click().await?;
     let line = find(By::XPath("//code[contains(., 'docker login')]")).await?.text().await?;
 
