@@ -478,6 +478,15 @@ impl Loaded {
             let reason = format!("the node serves {served} on this port: correct the URL, or `tls.enabled`");
             found.push(refused("advertise_url", &reason));
         }
+        let named = config.advertise_url.split_once("://").and_then(|(_, host)| host.parse::<SocketAddr>().ok());
+        // Behind a translation of addresses, a node listens on another one than its peers use, too.
+        let is_at_listen =
+            config.peer_advertise.parse::<SocketAddr>().is_ok_and(|peer| peer.ip() == config.listen.ip());
+        let is_elsewhere = named.is_some_and(|named| named.port() == config.listen.port() && named != config.listen);
+        if is_elsewhere && is_at_listen && config.trusted_proxies.is_empty() {
+            let reason = format!("the node listens on {}, not there: if it has moved, correct the URL", config.listen);
+            found.push(refused("advertise_url", &reason));
+        }
         found
     }
 

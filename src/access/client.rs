@@ -60,7 +60,7 @@ pub(crate) struct Client {
     pub(super) credential: Option<Vec<u8>>,
     /// Set if it is a browser with a session.
     pub(super) session: Option<Box<Pass>>,
-    /// Whether its issuer said that it had left out the groups.
+    /// Whether its issuer has left out the groups, or did not answer when it was asked for them.
     pub(crate) lacks_groups: bool,
 }
 

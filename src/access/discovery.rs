@@ -21,6 +21,8 @@ pub(super) struct OpenId {
     pub(super) userinfo_endpoint: Option<String>,
     /// Whether it takes the client secret in a header. Otherwise, it goes into the form.
     pub(super) accepts_basic: bool,
+    /// Whether it names itself when it sends a browser back (RFC 9207).
+    pub(super) sends_iss: bool,
 }
 
 #[derive(Deserialize)]
@@ -31,6 +33,7 @@ struct Discovered {
     token_endpoint: Option<String>,
     userinfo_endpoint: Option<String>,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
+    authorization_response_iss_parameter_supported: Option<bool>,
 }
 
 /// The keys and the endpoints of an issuer. `ca` are further authorities that may vouch for it.
@@ -60,6 +63,7 @@ pub(super) async fn discover(url: &str, ca: Option<&str>) -> anyhow::Result<(Jwk
         authorization_endpoint: found.authorization_endpoint,
         token_endpoint: found.token_endpoint,
         userinfo_endpoint: found.userinfo_endpoint,
+        sends_iss: found.authorization_response_iss_parameter_supported == Some(true),
         accepts_basic: methods.is_none_or(|methods| methods.iter().any(|method| method == "client_secret_basic")),
     };
     Ok((keys, server))

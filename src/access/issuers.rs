@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use flotilla_raft::network::ConnectionFailure;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::errors::{Error as TokenError, ErrorKind};
@@ -97,7 +98,7 @@ struct Published {
 /// An attempt to fetch keys.
 struct Attempt {
     at: Instant,
-    is_failed: bool,
+    result: Result<(), Unreachable>,
 }
 
 /// Where an issuer publishes its keys.
@@ -137,7 +138,7 @@ impl Issuers {
         let server = OpenIdServer { url: issuer.url.clone(), ca: issuer.ca.clone() };
         let (keys, source) = (self.keys(Some(server.clone())), KeySource::OpenId(server));
         let found = keys.look_up(&source, |published| published.server.clone()).await;
-        found.ok().flatten().ok_or_else(|| LoginError::Unavailable(format!("the issuer {}", issuer.url)))
+        found.and_then(|found| found.ok_or_else(Unreachable::default)).map_err(|cause| cause.of(&issuer.url))
     }
 
     fn keys(&self, server: Option<OpenIdServer>) -> Arc<PublicKeys> {
@@ -163,7 +164,7 @@ impl Issuers {
         let key = match self.keys(server).find(&source, header.kid.as_deref()).await {
             Ok(None) if issuer.is_none() => return Err(unknown_issuer()),
             Ok(key) => key.ok_or_else(|| refused("its key is unknown"))?,
-            Err(Unreachable) => return Err(LoginError::Unavailable(format!("the issuer {}", source.name()))),
+            Err(cause) => return Err(cause.of(source.name())),
         };
 
         let audience = issuer.map_or(AUDIENCE, |issuer| &*issuer.audience);
@@ -229,22 +230,21 @@ impl PublicKeys {
             }
             return Ok(Some(key));
         }
-        fetch().await.unwrap_or(Err(Unreachable))?;
+        fetch().await.unwrap_or_else(|_| Err(Unreachable::default()))?;
         Ok(find().map(|(key, _)| key))
     }
 
     /// Fetches the keys, unless somebody tried a moment ago.
     async fn fetch(self: Arc<Self>, source: KeySource) -> Result<(), Unreachable> {
         let mut tried = self.tried.lock().await;
-        if let Some(Attempt { at, is_failed }) = &*tried
-            && at.elapsed() < if *is_failed { RETRY_EVERY } else { FETCH_EVERY }
+        if let Some(Attempt { at, result }) = &*tried
+            && at.elapsed() < if result.is_err() { RETRY_EVERY } else { FETCH_EVERY }
         {
-            return if *is_failed { Err(Unreachable) } else { Ok(()) };
+            return result.clone();
         }
         let fetched = tokio::time::timeout(FETCH_LIMIT, source.keys()).await;
         let fetched = fetched.context("no response in time").and_then(|fetched| fetched);
-        *tried = Some(Attempt { at: Instant::now(), is_failed: fetched.is_err() });
-        match fetched {
+        let result = match fetched {
             Ok(keys) => {
                 *self.known.lock() = Some((keys, Instant::now()));
                 Ok(())
@@ -255,14 +255,33 @@ impl PublicKeys {
                     error = format!("{error:#}"),
                     "cannot fetch the keys of an issuer; its new tokens are refused"
                 );
-                Err(Unreachable)
+                Err(Unreachable::because(&error))
             }
-        }
+        };
+        *tried = Some(Attempt { at: Instant::now(), result: result.clone() });
+        result
     }
 }
 
 /// An issuer did not answer.
-struct Unreachable;
+#[derive(Clone, Default)]
+struct Unreachable(Option<String>);
+
+impl Unreachable {
+    /// Only names the kind of the failure, because anyone may see it.
+    fn because(error: &anyhow::Error) -> Self {
+        let cause = |error: &reqwest::Error| match error.status() {
+            Some(status) => format!("status {status}"),
+            None => ConnectionFailure::of(error).to_string(),
+        };
+        Self(error.chain().find_map(|error| error.downcast_ref()).map(cause))
+    }
+
+    fn of(self, issuer: impl std::fmt::Display) -> LoginError {
+        let cause = self.0.map(|cause| format!(" ({cause})")).unwrap_or_default();
+        LoginError::Unavailable(format!("the issuer {issuer}{cause}"))
+    }
+}
 
 impl KeySource {
     fn name(&self) -> &str {

@@ -82,7 +82,9 @@ pub(crate) enum LoginError {
     /// The token of an issuer, used as a password.
     #[error("the token that you used as a password is not accepted: {0}")]
     InvalidIdToken(String),
-    #[error("this personal token is incomplete or from another registry; {NEW_TOKEN}")]
+    #[error(
+        "this personal token is incomplete, from another registry, or older than a restore or a new cluster secret; {NEW_TOKEN}"
+    )]
     InvalidPersonalToken,
     #[error("this personal token {}; {NEW_TOKEN}", expiry(*.0))]
     PersonalTokenExpired(Duration),
@@ -348,8 +350,7 @@ impl Access {
         if accounts.is_empty() {
             return Err(LoginError::NoAccounts);
         }
-        // Phones begin a name with a capital, and no account has one.
-        let name = &name.trim().to_ascii_lowercase();
+        let name = &crate::documents::account::user_name(name);
         let hash = accounts.passwords.get(name).cloned();
         passwords.verify(address, name, password, hash.clone()).await?;
         let client = Client::named(&format!("user:{name}"), Login::Password, accounts);

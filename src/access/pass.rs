@@ -8,7 +8,7 @@ pub(super) struct Pass {
     pub(super) who: String,
     /// The groups from an issuer, as the beginnings of their hashes: a hundred names would not fit into a cookie.
     pub(super) groups: Vec<[u8; 4]>,
-    /// Whether the issuer said that it had left out the groups.
+    /// Whether the issuer has left out the groups.
     pub(super) lacks_groups: bool,
     /// What the person had logged in with, as [`super::token::source_tag`] signs it.
     pub(super) source: Vec<u8>,

@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::accounts::Accounts;
 use super::{Access, Client, Login, LoginError, token};
+use crate::documents::account::user_name;
 use crate::timestamp::{duration, expiry};
 
 /// How long before its expiry the log mentions a robot's token.
@@ -42,7 +43,7 @@ impl Access {
         robot
             .map(|(robot, _)| robot.name.to_string())
             .or_else(|| self.personal_token_user(password, &accounts))
-            .or_else(|| accounts.passwords.contains_key(name).then(|| name.to_owned()))
+            .or_else(|| Some(user_name(name)).filter(|name| accounts.passwords.contains_key(name)))
     }
 
     /// When the last token of each robot expires, since the Unix epoch; the largest duration if it never does.

@@ -135,35 +135,36 @@ impl Access {
         };
         let begun =
             begun.filter(is_this).ok_or_else(|| refused("it did not begin in this window, or took too long"))?;
-        if callback.iss.is_some_and(|url| !issuer.has_url(&url)) {
+        let server = self.0.issuers.discover(issuer).await.inspect_err(|error| self.note_unavailable(issuer, error))?;
+        if callback.iss.map_or(server.sends_iss && callback.error.is_none(), |url| !issuer.has_url(&url)) {
             return Err(refused("the response is from another issuer"));
         }
         if let Some(error) = &callback.error {
             return Err(refused(format!("{name} says {}", explanation(error, &callback.error_description))));
         }
-        let claims = self.claims(issuer, login, &begun, &callback.code).await?;
+        let (claims, is_complete) = self.claims(&server, issuer, login, &begun, &callback.code).await?;
         self.0.refusals.forget(|subject| subject == issuer.url);
         let user =
             issuer.user(&claims).map_err(|reason| refused(format!("the token of {name} is refused: {reason}")))?;
         let identity = Arc::new(Identity::new(&user, issuer.groups(&claims)));
         let credential = Some(issuer.terms(&identity.groups).into_bytes());
-        let lacks_groups = issuer.lacks_groups(&claims);
+        let lacks_groups = !is_complete || issuer.lacks_groups(&claims);
         let client = Client { credential, lacks_groups, ..Client::new(identity, Login::SignOn, accounts.clone()) };
         Ok((Arc::new(client), begun.next))
     }
 
-    /// What the issuer says about the person who got this code.
+    /// What the issuer says about the person who got this code, and whether it has answered all questions.
     async fn claims(
         &self,
+        server: &OpenId,
         issuer: &Issuer,
         login: &BrowserLogin,
         begun: &Begun,
         code: &str,
-    ) -> Result<Map<String, Value>, LoginError> {
-        let server = self.0.issuers.discover(issuer).await.inspect_err(|error| self.note_unavailable(issuer, error))?;
+    ) -> Result<(Map<String, Value>, bool), LoginError> {
         let turn = tokio::time::timeout(REDEMPTION_LIMIT, self.0.redemptions.acquire()).await;
         let _turn = turn.map_err(|_| LoginError::Busy)?;
-        let redeemed = redeem(&server, issuer, login, &self.0.secrets_dir, begun, code).await;
+        let redeemed = redeem(server, issuer, login, &self.0.secrets_dir, begun, code).await;
         let redeemed = redeemed.map_err(|error| self.misconfigured(issuer, &error))?;
         let Some(id_token) = redeemed.id_token else {
             let explanation = explanation(&redeemed.error, &redeemed.error_description);
@@ -177,15 +178,16 @@ impl Access {
         check_id_token(&claims, issuer, &begun.nonce).map_err(refused)?;
         // Okta and Authelia, for example, leave most claims out of the ID token.
         if let Some(access_token) = redeemed.access_token.filter(|_| issuer.misses_claims(&claims)) {
-            match user_info(&server, &access_token, &claims).await {
+            match user_info(server, &access_token, &claims).await {
                 Ok(further) => add_claims(&mut claims, further),
                 Err(error) => {
                     let error = format!("{error:#}");
                     tracing::warn!(issuer = issuer.url, error, "cannot get further claims; the user may lack groups");
+                    return Ok((claims, false));
                 }
             }
         }
-        Ok(claims)
+        Ok((claims, true))
     }
 
     /// Never from the request, or a forged `Host` would send the code elsewhere.

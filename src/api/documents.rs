@@ -15,6 +15,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use super::propose;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
+use crate::documents::revocations::Revocations;
 use crate::documents::{self, CHANGE_MAX, Document, parse_stored};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -343,10 +344,18 @@ struct Terms {
 async fn put_on_terms(node: &Node, documents: Vec<Document>, terms: Terms) -> Result<Vec<ChangedDocument>, HttpError> {
     node.consensus.read_barrier().await?;
     let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
+    let now_ms = node.consensus.now_ms();
     let (mut changes, differing) = blocking_http(move || {
         let defined = in_force.defined_with(&registry, &documents)?;
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
         for mut document in documents {
+            // An old backup or an old file must not make tokens valid again.
+            if document.name.kind() == "revocations" {
+                let (new, old) =
+                    (Revocations::parse(&document.text).map_err(refused)?, in_force.revocations(&registry)?);
+                document.text =
+                    new.text_keeping(&old.unwrap_or_default(), now_ms).map_err(refused)?.unwrap_or(document.text);
+            }
             let flaw = document
                 .flaw
                 .take()
@@ -358,7 +367,8 @@ async fn put_on_terms(node: &Node, documents: Vec<Document>, terms: Terms) -> Re
                 _ => {}
             }
             let (revision, result) = compare(&registry, &document, terms)?;
-            let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names)).collect();
+            let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names));
+            let warnings = warnings.chain(document.references.folders(&registry)?).collect();
             changes.push(ChangedDocument { document: document.name.clone(), revision, result, warnings });
             differing.extend((result != DocumentResult::Unchanged).then_some(document));
         }

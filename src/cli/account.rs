@@ -216,6 +216,9 @@ impl Password {
         // Nodes before 0.14 do not know this.
         let profile = node.get::<Profile>("/api/v1/account").await.map(|(profile, _)| profile);
         let own_name = profile.as_ref().ok().and_then(|profile| profile.name.strip_prefix("user:")).map(str::to_owned);
+        // People expect to choose their own password.
+        let is_typed = name.is_none() && std::io::stdin().is_terminal();
+        let new = NewPassword { password_stdin: new.password_stdin || is_typed };
         let name = match (name, &own_name) {
             (Some(name), _) => name,
             (None, Some(own)) => own.clone(),
@@ -274,6 +277,9 @@ impl Revoke {
             query.node.send(Method::POST, "/api/v1/revocations", |request| request.json(&revocation)).await?;
         let changed: AccountChanged = response.json().await?;
         query.show(&changed, |_| format!("ended all tokens and sessions of {name}"))?;
+        if name.contains('/') {
+            complain("note: the users of an issuer are not known here, so compare the name with `flotilla audit`");
+        }
         if !changed.unconfirmed.is_empty() {
             let nodes = changed.unconfirmed.join(", ");
             complain(format_args!("warning: these nodes accept them until they have caught up: {nodes}"));
@@ -285,7 +291,11 @@ impl Revoke {
 impl NewPassword {
     fn read(&self) -> anyhow::Result<String> {
         let typed = match self.password_stdin {
-            true if std::io::stdin().is_terminal() => ask("New password")?,
+            true if std::io::stdin().is_terminal() => {
+                let typed = ask("New password")?;
+                ensure!(ask("Repeat it")? == typed, "the passwords differ, so nothing was changed");
+                typed
+            }
             true => text::read_stdin()?,
             false => return Ok(URL_SAFE_NO_PAD.encode(rand::random::<[u8; 15]>())),
         };

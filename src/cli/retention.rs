@@ -99,7 +99,8 @@ fn plan(plan: &RetentionPlan) -> String {
 
 fn tags(plan: &RetentionPlan) -> String {
     if plan.total == 0 {
-        return "No retention rule deletes a tag now. Tags that `keep_for` still protects are listed once that time has passed.".to_owned();
+        return "No retention rule deletes a tag now. If you expected some, check `keep_for`, and the patterns: `ci` is one \
+                repository, and `ci/**` all below it.".to_owned();
     }
     let mut table = table(["repository", "tag", "digest", "last moved", "reason"]);
     for one in &plan.tags {

@@ -118,6 +118,12 @@ impl User {
     }
 }
 
+/// The user that a name at a login stands for. Phones begin it with a capital, and people who were imported keep names such as
+/// `john_doe` or an e-mail address.
+pub(crate) fn user_name(login: &str) -> String {
+    login.trim().to_ascii_lowercase().replace(['_', '@', '+'], "-")
+}
+
 /// Whether the hash of a password is one of bcrypt.
 pub(crate) fn is_bcrypt(hash: &str) -> bool {
     ["$2a$", "$2b$", "$2y$"].iter().any(|prefix| hash.starts_with(prefix))

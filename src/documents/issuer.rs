@@ -176,7 +176,8 @@ impl Issuer {
         }
         match is_username(name) {
             true => Ok(format!("user:{}/{name}", self.name)),
-            false => Err(format!("its claim {:?} does not name a user", self.username)),
+            false if name.is_empty() => Err(format!("it lacks the claim {:?}, which names the user", self.username)),
+            false => Err(format!("its claim {:?} does not name a user: it is too long, or has spaces", self.username)),
         }
     }
 

@@ -205,6 +205,8 @@ impl Document {
             }
             Kind::Issuer => {
                 let issuer = Issuer::parse(padded).map_err(|invalid| at("issuer", &invalid))?;
+                let is_discovery = issuer.url.ends_with("/.well-known/openid-configuration");
+                flaw = is_discovery.then(|| "url: leave out /.well-known/openid-configuration".to_owned());
                 level = if issuer.login.is_some() { level::SIGN_ON } else { level };
                 references.define("issuer", [&issuer.name]);
                 references.define("group", issuer.group_names());

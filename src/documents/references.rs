@@ -2,11 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_raft::Registry;
+use flotilla_storage::StorageError;
+
 use crate::values::name::looks_like_host;
 use crate::values::registry_host::host_of;
 
 /// The most warnings about one document.
 const WARNINGS_MAX: usize = 20;
+
+/// The most patterns of one document that are compared with the repositories.
+const LOOKUPS_MAX: usize = 1000;
 
 /// What one document defines and uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,6 +28,23 @@ pub(crate) struct References {
 impl References {
     pub(super) fn define<'a>(&mut self, what: &str, names: impl IntoIterator<Item = &'a String>) {
         self.defines.extend(names.into_iter().map(|name| format!("{what}:{name}")));
+    }
+
+    /// Warnings about patterns that name a folder of repositories, and so match none of them. Blocks.
+    pub(crate) fn folders(&self, registry: &Registry) -> Result<Vec<String>, StorageError> {
+        let mut warnings = Vec::new();
+        let names = self.repositories.iter().filter_map(|(place, pattern)| Some((place, pattern.parse().ok()?)));
+        for (place, name) in names.take(LOOKUPS_MAX) {
+            let folder = format!("{name}/");
+            let next = registry.repositories(Some(&folder), 1)?.pop().filter(|next| next.as_str().starts_with(&folder));
+            if let Some(below) = next
+                && registry.tags(&name, None, 1)?.is_empty()
+            {
+                warnings.push(format!("{place}: {name} does not match {below}; for all below it, write {name}/**"));
+            }
+        }
+        warnings.truncate(WARNINGS_MAX);
+        Ok(warnings)
     }
 
     /// The patterns that begin with a name of this registry. They are valid, but nobody has such repositories.

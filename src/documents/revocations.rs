@@ -37,7 +37,8 @@ struct Revoked {
     time: String,
 }
 
-/// When each user was last revoked, in milliseconds since the Unix epoch. Names are without `user:`.
+/// When each user was last revoked, in milliseconds since the Unix epoch. Names are without `user:`, and in lower case,
+/// because nobody remembers how an issuer spells an address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Revocations(BTreeMap<String, u64>);
 
@@ -55,7 +56,7 @@ impl Revocations {
             }
             let time = duration::since_epoch(&time);
             let time = time.map_err(|reason| InvalidDocument(format!("users[{number}].time: {reason}")))?;
-            let last_ms: &mut u64 = revoked.entry(name).or_default();
+            let last_ms: &mut u64 = revoked.entry(name.to_lowercase()).or_default();
             *last_ms = (*last_ms).max(time.as_millis() as u64);
         }
         Ok(Self(revoked))
@@ -63,7 +64,8 @@ impl Revocations {
 
     /// When a client such as `user:corp/alice` was last revoked; 0 if never.
     pub(crate) fn last_ms(&self, client: &str) -> u64 {
-        client.strip_prefix("user:").and_then(|name| self.0.get(name)).copied().unwrap_or_default()
+        let name = client.strip_prefix("user:").filter(|_| !self.0.is_empty());
+        name.and_then(|name| self.0.get(&name.to_lowercase())).copied().unwrap_or_default()
     }
 
     /// The text of the document with one more revocation, and without those that no longer matter.
@@ -72,12 +74,33 @@ impl Revocations {
     /// It cannot be written as YAML.
     pub(crate) fn text_with(&self, name: &str, now_ms: u64) -> anyhow::Result<String> {
         let mut revoked = self.0.clone();
-        let last_ms = revoked.entry(name.to_owned()).or_default();
+        let last_ms = revoked.entry(name.to_lowercase()).or_default();
         *last_ms = now_ms.max(last_ms.saturating_add(1));
-        revoked.retain(|_, time_ms| now_ms.saturating_sub(*time_ms) <= KEPT.as_millis() as u64);
-        let users = revoked.into_iter().map(|(name, time_ms)| Revoked { name, time: rfc3339(time_ms) }).collect();
+        revoked.retain(|_, time_ms| matters(*time_ms, now_ms));
+        Self(revoked).text()
+    }
+
+    /// The text of this document with those revocations of the one in force that it lacks; `None` if it has all that still matter.
+    ///
+    /// # Errors
+    /// It cannot be written as YAML.
+    pub(crate) fn text_keeping(mut self, in_force: &Self, now_ms: u64) -> anyhow::Result<Option<String>> {
+        let before = self.clone();
+        for (name, time_ms) in in_force.0.iter().filter(|(_, time_ms)| matters(**time_ms, now_ms)) {
+            let last_ms = self.0.entry(name.clone()).or_default();
+            *last_ms = (*last_ms).max(*time_ms);
+        }
+        (self != before).then(|| self.text()).transpose()
+    }
+
+    fn text(self) -> anyhow::Result<String> {
+        let users = self.0.into_iter().map(|(name, time_ms)| Revoked { name, time: rfc3339(time_ms) }).collect();
         Ok(serde_saphyr::to_string(&RevokedUsers { kind: "revocations".to_owned(), users })?)
     }
+}
+
+fn matters(revoked_ms: u64, now_ms: u64) -> bool {
+    now_ms.saturating_sub(revoked_ms) <= KEPT.as_millis() as u64
 }
 
 /// Whether this is `NAME` or `ISSUER/NAME`.
@@ -97,7 +120,7 @@ mod tests {
 
     #[test]
     fn each_revocation_is_later_than_the_last_whatever_the_clock_says() {
-        for name in ["alice", "corp/a@example.com", "corp/#x:'y'", "1234", "null"] {
+        for name in ["alice", "corp/A@Example.com", "corp/#x:'y'", "1234", "null"] {
             let client = format!("user:{name}");
             let first = with(&Revocations::default(), name, NOW_MS);
             assert_eq!(first.last_ms(&client), NOW_MS, "{name}");

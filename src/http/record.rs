@@ -301,7 +301,7 @@ impl Drop for Record {
                 repository: audited.repository.as_ref().map(|name| name.as_str().into()),
                 tags: audited.tags.as_slice().into(),
                 also: audited.also.as_slice().into(),
-                digest: beginning(&audited.digest).map(Into::into),
+                digest: beginning(&audited.digest),
                 manifests: audited.manifests.as_slice().into(),
                 allowed_by: audited.reason.filter(|_| !is_refused).and_then(Reason::name),
                 status: self.status,

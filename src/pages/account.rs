@@ -32,8 +32,8 @@ pub(super) async fn show(request: HttpRequest) -> Result<HttpResponse, HttpError
         h1 { "Your account" }
         @if client.lacks_groups {
             p.notice {
-                "Your identity provider did not send your groups, because you are in too many. Ask an administrator to send only "
-                "the groups that are assigned to this application, or to use app roles."
+                "Your identity provider did not send all your groups. Log out and try again. If that does not help, you may be in too "
+                "many: ask an administrator to send only the groups that are assigned to this application, or to use app roles."
             }
         }
         dl {
@@ -52,6 +52,10 @@ pub(super) async fn show(request: HttpRequest) -> Result<HttpResponse, HttpError
             } @else {
                 p { a href="/login?next=/ui/account" { "Log in on the login page" } " to create one." }
             }
+        }
+        @if client.is_user() && !client.name().contains('/') {
+            h2 { "Password" }
+            p { code { "flotilla user password" } " changes it, and ends your tokens." }
         }
         @if client.has_session() {
             h2 { "This browser" }
@@ -139,6 +143,7 @@ impl Instructions<'_> {
             (_, true) => plain,
             _ => "",
         };
+        let for_helm = if_needed(" --ca-file ca.crt", " --plain-http");
         html! {
             h1 { "Your token" }
             p { "It " (expiry(self.expires)) ", and is only shown this once. Keep it secret, like a password." }
@@ -146,20 +151,24 @@ impl Instructions<'_> {
             @if self.needs_authority { (self.trust()) }
             h2 { "Log in" }
             (log_in("docker login", ""))
-            details {
-                summary { "podman, helm and flotilla" }
-                (log_in("podman login", if_needed("", " --tls-verify=false")))
-                (log_in("helm registry login", if_needed(" --ca-file ca.crt", " --plain-http")))
-                pre { code {
-                    "echo " (token) " | flotilla login " (escape::argument(self.url)) (if_needed(" --node-ca ca.crt", ""))
-                    " --user token --password-stdin"
-                } }
-            }
+            p { "With podman:" }
+            (log_in("podman login", if_needed("", " --tls-verify=false")))
+            p { "With helm:" }
+            (log_in("helm registry login", for_helm))
+            p { "With " code { "flotilla" } ":" }
+            pre { code {
+                "echo " (token) " | flotilla login " (escape::argument(self.url)) (if_needed(" --node-ca ca.crt", ""))
+                " --user token --password-stdin"
+            } }
             @if let Some(repository) = &self.repository {
                 @let image = format!("{}/{repository}:v1", self.host);
                 h2 { "Push an image" }
                 pre { code { "docker tag IMAGE " (escape::argument(&image)) "\ndocker push " (escape::argument(&image)) } }
                 @if self.image_host != self.host { p { "Pods call it " code { (self.image_host) "/" (repository) ":v1" } "." } }
+                @if let Some((path, _)) = repository.rsplit_once('/') {
+                    p { "Or a chart:" }
+                    pre { code { "helm push CHART.tgz " (escape::argument(&format!("oci://{}/{path}", self.host))) (for_helm) } }
+                }
             }
             p.count {
                 "If a token leaks, ask an administrator to run "
@@ -177,8 +186,10 @@ impl Instructions<'_> {
                 a href="/ui/ca.crt" { "Download ca.crt" } ", and install it for this registry only. "
                 strong { "Do not add it to your system's trust store" } ", because it can also vouch for other servers."
             }
-            p { "For docker and podman on Linux:" }
+            p { "For docker on Linux:" }
             pre { code { "sudo install -D -m 644 ca.crt /etc/docker/" (folder) "/ca.crt" } }
+            p { "For podman and skopeo:" }
+            pre { code { "install -D -m 644 ca.crt ~/.config/containers/" (folder) "/ca.crt" } }
             p { "For Docker Desktop, which you then have to restart:" }
             pre { code { "mkdir -p ~/.docker/" (folder) " && cp ca.crt ~/.docker/" (folder) "/" } }
         }

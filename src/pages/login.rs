@@ -159,8 +159,9 @@ async fn fields(
 
 /// The page to show after a login. Only our own pages qualify, or links to this registry could lead anywhere.
 fn next(wanted: Option<&str>) -> &str {
+    let leads_up = |path: &str| path.split('?').next().is_some_and(|path| path.contains("/.") || path.contains('%'));
     let is_page = |path: &str| path.starts_with("/ui/") || path.starts_with("/?");
-    let is_plain = |path: &str| path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    let is_plain = |path: &str| !leads_up(path) && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
     wanted.filter(|path| path.len() <= NEXT_MAX && is_page(path) && is_plain(path)).unwrap_or("/")
 }
 
@@ -213,8 +214,18 @@ mod tests {
             assert_eq!(next(Some(own)), own);
         }
         let long = format!("/ui/{}", "a".repeat(NEXT_MAX));
-        for other in ["https://a.example", "//a.example", "/\\a.example", "/ui/\\a", "/ui/\r\na: b", "/v2/", "", &long]
-        {
+        for other in [
+            "https://a.example",
+            "//a.example",
+            "/\\a.example",
+            "/ui/\\a",
+            "/ui/\r\na: b",
+            "/ui/../v2/",
+            "/ui/%2e%2e/v2/",
+            "/v2/",
+            "",
+            &long,
+        ] {
             assert_eq!(next(Some(other)), "/", "{other}");
         }
     }

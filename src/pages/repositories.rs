@@ -80,6 +80,9 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
             @if sort != Sort::Name { input type="hidden" name="sort" value=(sorted); }
             button { "Search" }
         }
+        @if client.has_session() && client.is_user() {
+            p.count { "To push and pull, " a href="/ui/account" { "create a token" } "." }
+        }
         @if found.is_empty() {
             @if total > 0 { p { "There are no more repositories." } }
             @else if search.is_empty() && client.may(Permission::Push, FIRST.parse().ok().as_ref()) { (first_push(&host, &client, is_plain(&request))) }

@@ -94,6 +94,10 @@ impl Secret {
         let pem = Pem::parse(text.as_ref()).ok().context(incomplete)?;
         let (mut peers, mut signing) = (Vec::new(), Vec::new());
         for (number, line) in pem.others.iter().filter(|(_, line)| !line.starts_with('#')) {
+            ensure!(
+                !line.contains("flotilla-robot-") && !line.contains("flotilla-user-"),
+                "line {number} is a token, not the cluster secret: log in with it, using `flotilla login URL` or --user"
+            );
             let secret = decode(SECRET_LINE, line).with_context(|| {
                 format!("line {number} is damaged or not a secret line: copy the file again from another node")
             })?;

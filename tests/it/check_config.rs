@@ -52,6 +52,7 @@ fn certificates_names_limits_and_settings_without_effect_are_reported() -> Resul
         ("", "--peer-advertise 127.0.0.1:7001".into(), 0, "if something forwards 127.0.0.1:7001"),
         ("", "--peer-advertise 0.0.0.0:7000".into(), 0, "wildcard address"),
         ("", "--advertise-url https://127.0.0.1:5000".into(), 0, "the node serves plain HTTP on this port"),
+        ("", "--peer-advertise 127.0.0.1:7000 --advertise-url http://127.0.0.2:5000".into(), 0, "if it has moved"),
         ("", "--advertise-url http://127.0.0.1:5001".into(), 0, "forwards it to `listen`"),
         ("", "--listen 192.0.2.1:5000".into(), 0, "not an address of this machine"),
         ("", "--auth off --audit-stdout true".into(), 0, "has no effect"),

@@ -97,7 +97,8 @@ fn an_issuer_may_have_a_private_authority() -> Result<()> {
             }
             root.apply(&document.to_string()).await?;
             let alice = cluster.client().logged_in("anything", &issuer.token(AUDIENCE).await?);
-            alice.get("/token?service=x").await?.expect(&[status])?;
+            let said = alice.get("/token?service=x").await?.expect(&[status])?.text();
+            ensure!(status == 200 || said.contains("certificate") || said.contains("TLS"), "{said}");
         }
         ensure!(issuer.fetches()? > 0, "the nodes sent no User-Agent");
         Ok(())

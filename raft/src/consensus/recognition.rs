@@ -61,8 +61,8 @@ pub(crate) fn twin(own_id: NodeId, address: &str, pong: &Pong) -> Option<String>
 /// What a node is told whose original answers at `address`.
 pub(super) fn runs_at(id: NodeId, address: &str) -> String {
     format!(
-        "node {id:012x} is already running at {address}: this data directory is a copy. To add a node, set `data_dir` to a \
-         new directory"
+        "node {id:012x} is already running at {address}: this data directory is a copy. If the node has moved there, disable \
+         its service here. To add a node, set `data_dir` to a new directory"
     )
 }
 
@@ -146,7 +146,7 @@ async fn check_peers(
     {
         let advice = if has_images {
             "Keep this directory, because it has images that the peers may lack. Only if `flotilla repository list` on \
-             the peers shows no repositories, restart them with new directories"
+             the peers shows no repositories, stop all of them, and then start them with new directories and the same `peers`"
         } else {
             "This directory has no images, as if the node had once started without `peers`. To let it join them, rename the \
              directory, copy the cluster secret back if it was in there, and start the node again"

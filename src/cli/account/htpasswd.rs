@@ -10,7 +10,7 @@ use super::{name, put_text};
 use crate::api::documents::DocumentVersions;
 use crate::cli::api::Query;
 use crate::cli::output::complain;
-use crate::documents::account::{User, is_bcrypt, is_name};
+use crate::documents::account::{User, is_bcrypt, is_name, user_name};
 use crate::documents::join;
 use crate::values::{path, text};
 
@@ -63,7 +63,10 @@ fn parse(text: &str, groups: &[String]) -> (Vec<User>, Vec<String>) {
     for (number, line) in lines {
         match user(line, groups) {
             Ok(user) if users.iter().any(|other| other.name == user.name) => {
-                flaws.push(format!("line {number}: {} is listed twice; capitals do not count", user.name));
+                flaws.push(format!(
+                    "line {number}: {} is listed twice; capitals do not count, and _@+ count as -",
+                    user.name
+                ));
             }
             Ok(user) => users.push(user),
             Err(flaw) => flaws.push(format!("line {number}: {flaw}")),
@@ -75,10 +78,9 @@ fn parse(text: &str, groups: &[String]) -> (Vec<User>, Vec<String>) {
 fn user(line: &str, groups: &[String]) -> anyhow::Result<User> {
     // nginx allows a comment as the third field.
     let mut fields = line.split(':').map(str::trim);
-    // Logins ignore capitals.
-    let (name, hash) = (fields.next().unwrap_or_default().to_ascii_lowercase(), fields.next().unwrap_or_default());
+    let (name, hash) = (user_name(fields.next().unwrap_or_default()), fields.next().unwrap_or_default());
     ensure!(!hash.is_empty(), "expected NAME:HASH");
-    ensure!(is_name(&name), "the name {name:.60} has other characters than letters, digits, '-' and '.'");
+    ensure!(is_name(&name), "the name {name:.60} must consist of letters and digits, with any of -._@+ between them");
     ensure!(is_bcrypt(hash), "the hash of {name} is not bcrypt; `flotilla user add {name}` gives them a new password");
     Ok(User::parse(&serde_saphyr::to_string(&User::new(name, groups.to_vec(), hash.to_owned()))?)?)
 }
@@ -91,17 +93,18 @@ mod tests {
 
     #[test]
     fn comments_blank_lines_and_capitals_are_accepted() {
-        let (users, flaws) = parse(&format!("# ours\r\nAlice:{HASH}\r\n\r\n bob:{HASH}:on call \n"), &["dev".into()]);
+        let (users, flaws) =
+            parse(&format!("# ours\r\nAlice:{HASH}\r\n\r\n bob_b@a.example:{HASH}:on call \n"), &["dev".into()]);
         let user = |name: &str| User::new(name.into(), vec!["dev".into()], HASH.into());
-        assert_eq!((users, flaws), (vec![user("alice"), user("bob")], Vec::new()));
+        assert_eq!((users, flaws), (vec![user("alice"), user("bob-b-a.example")], Vec::new()));
     }
 
     #[test]
     fn each_flaw_is_reported_with_its_line_and_without_the_password() {
-        let text = format!("a:hunter22\nb_c:{HASH}\nhunter22\nd:{HASH}\nD:{HASH}\ne:{}\n", &HASH[..30]);
+        let text = format!("a:hunter22\nb c:{HASH}\nhunter22\nd:{HASH}\nD:{HASH}\ne:{}\n", &HASH[..30]);
         let (_, flaws) = parse(&text, &[]);
         let expected =
-            ["1: the hash of a is not", "2: the name b_c", "3: expected NAME", "5: d is listed", "6: password"];
+            ["1: the hash of a is not", "2: the name b c", "3: expected NAME", "5: d is listed", "6: password"];
         assert_eq!(flaws.len(), expected.len(), "{flaws:?}");
         for (flaw, expected) in flaws.iter().zip(expected) {
             assert!(flaw.starts_with(&format!("line {expected}")) && !flaw.contains("hunter"), "{flaw}");

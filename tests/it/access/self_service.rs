@@ -15,9 +15,9 @@ use super::on_protected;
 use super::visitor::Visitor;
 use crate::fixture::{RUNTIME, add, command, want};
 
-/// `htpasswd -nbB dora wonderland`, as Windows saves it.
+/// `htpasswd -nbB Dora_M wonderland`, as Windows saves it.
 const HTPASSWD: &str =
-    "\u{feff}# The old registry\r\ndora:$2y$05$Zm9vYmFyYmF6cXV4MTIzNO3jQiUBW4DKRd8pjFZAyHLw6NM7S4Pie\r\n";
+    "\u{feff}# The old registry\r\nDora_M:$2y$05$Zm9vYmFyYmF6cXV4MTIzNO3jQiUBW4DKRd8pjFZAyHLw6NM7S4Pie\r\n";
 
 /// Runs a command with the cluster secret: whether it succeeded, and what it said.
 async fn operate(cluster: &Cluster, arguments: &[&str]) -> Result<(bool, String)> {
@@ -36,16 +36,16 @@ fn users_change_their_password_and_nothing_else() -> Result<()> {
     on_protected(async |cluster, root| {
         let (done, said) = import_dora(cluster).await?;
         ensure!(done, "{said}");
-        let (done, said) = operate(cluster, &["user", "groups", "dora", "--add", "shop"]).await?;
+        let (done, said) = operate(cluster, &["user", "groups", "dora-m", "--add", "shop"]).await?;
         ensure!(done, "{said}");
         root.apply("kind: access\nrules: [{who: ['group:shop'], may: pull, repositories: ['shop/**']}]").await?;
         for repository in ["shop/cart", "team/app"] {
             root.push(repository, "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
         }
-        let (dora, node) = (cluster.client().logged_in("dora", "wonderland"), &cluster.node(0).url);
+        let (dora, node) = (cluster.client().logged_in("Dora_M", "wonderland"), &cluster.node(0).url);
         let listed = dora.get("/api/v1/repositories").await?.expect(&[200])?.text();
         ensure!(listed.contains("shop/cart") && !listed.contains("team"), "{listed}");
-        let mut browser = Visitor::logged_in(node, "dora", "wonderland").await?;
+        let mut browser = Visitor::logged_in(node, "dora-m", "wonderland").await?;
         let token = browser.token(node).await?;
         let personal = cluster.client().logged_in("token", &token);
 
@@ -58,7 +58,7 @@ fn users_change_their_password_and_nothing_else() -> Result<()> {
         ] {
             want(client, Method::PUT, "/api/v1/account/password", &[], body.to_string(), &[status]).await?;
         }
-        let profile = cluster.client().logged_in("dora", "looking-glass").get("/api/v1/account").await?.json();
+        let profile = cluster.client().logged_in("dora-m", "looking-glass").get("/api/v1/account").await?.json();
         ensure!(profile["groups"] == json!(["shop"]) && profile["permissions"] == json!(["pull shop/**"]), "{profile}");
         dora.get("/v2/").await?.expect(&[401])?;
         personal.get("/v2/").await?.expect(&[401])?;

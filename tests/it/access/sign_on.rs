@@ -109,6 +109,7 @@ async fn foreign_responses_are_refused(setup: &Setup<'_>) -> Result<()> {
     let back = Visitor::at_issuer(issuer, &visitor.begin(node, "/").await?, "alice").await?;
     says(Visitor::default().get(node, &back).await?, 403, "did not begin in this window")?;
     says(visitor.get(node, &back.replace("iss=http", "iss=https")).await?, 403, "from another issuer")?;
+    says(visitor.get(node, &back.replace("iss=", "other=")).await?, 403, "from another issuer")?;
     // None of this has used up the code.
     visitor.get(node, &back).await?.expect(&[303])?;
     Ok(())
@@ -129,7 +130,7 @@ async fn missing_groups_are_explained(setup: &Setup<'_>) -> Result<()> {
     let mut bob = Visitor::default();
     let back = Visitor::at_issuer(&setup.issuer, &bob.begin(setup.url(0), "/").await?, "bob").await?;
     ensure!(location(&bob.get(setup.url(0), &back).await?)? == "/ui/account");
-    says(bob.get(setup.url(1), "/ui/account").await?, 200, "you are in too many")
+    says(bob.get(setup.url(1), "/ui/account").await?, 200, "you may be in too many")
 }
 
 async fn a_wrong_client_secret_is_a_problem(setup: &Setup<'_>) -> Result<()> {
@@ -196,7 +197,7 @@ async fn a_token_makes_no_other(setup: &Setup<'_>) -> Result<()> {
     other.cookies.insert("flotilla-session".to_owned(), personal.trim_start_matches("flotilla-user-").to_owned());
     ensure!(!other.has_session(node).await?, "a token counts as a cookie");
     let cookie = format!("flotilla-user-{}", alice.cookies["flotilla-session"]);
-    says(setup.client(&cookie).get("/v2/").await?, 401, "incomplete or from another registry")
+    says(setup.client(&cookie).get("/v2/").await?, 401, "incomplete, from another registry")
 }
 
 async fn a_revocation_ends_everything(setup: &Setup<'_>) -> Result<()> {
@@ -206,7 +207,9 @@ async fn a_revocation_ends_everything(setup: &Setup<'_>) -> Result<()> {
     let access = setup.cluster.client().authorized(&format!("Bearer {access}"));
     access.manifest("payments/app", "v1").await?.expect(&[200])?;
     want(&personal, Method::POST, "/api/v1/revocations", &[], r#"{"user": "corp/bob"}"#, &[403]).await?;
-    want(setup.root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "corp/alice"}"#, &[200]).await?;
+    want(setup.root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "corp/Alice"}"#, &[200]).await?;
+    want(setup.root, Method::PUT, "/api/v1/documents?restore=true", &[], "{kind: revocations, users: []}", &[200])
+        .await?;
     for node in 0..3 {
         says(personal.only(node).get("/v2/").await?, 401, "was revoked")?;
         access.only(node).manifest("payments/app", "v1").await?.expect(&[401])?;
