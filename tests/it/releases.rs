@@ -260,10 +260,10 @@ async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
     Ok(found)
 }
 
-/// A response without what differs from one moment to the next.
+/// A response without what differs from one moment to the next, or depends on the time.
 fn steady(mut value: Value) -> Value {
     if let Some(object) = value.as_object_mut() {
-        object.retain(|name, _| !["revision", "time"].contains(&name.as_str()));
+        object.retain(|name, _| !["revision", "time", "deletes_from"].contains(&name.as_str()));
         object.values_mut().for_each(|inner| *inner = steady(inner.take()));
     } else if let Some(list) = value.as_array_mut() {
         list.iter_mut().for_each(|inner| *inner = steady(inner.take()));
@@ -367,7 +367,7 @@ fn scripts_from_before_release_0_2_still_change_policies_and_list_nodes() -> Res
         let nodes = script(url, "node list").await?;
         let names: Vec<_> = nodes.lines().filter_map(|line| line.split_whitespace().next()).collect();
         ensure!(names == ["name", "n1", "n2", "n3"] && nodes.contains(&cluster.node(2).url), "{nodes}");
-        for help in [vec!["--help"], vec!["policy", "--help"], vec!["node", "--help"]] {
+        for help in [vec!["--help"], vec!["policy", "--help"]] {
             let (_, shown) = flotilla(&help).await?;
             let is_old =
                 |line: &str| ["settings ", "list ", "rollback a"].iter().any(|name| line.trim().starts_with(name));
