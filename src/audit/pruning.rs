@@ -60,7 +60,10 @@ impl Pruner {
         // Each round removes a file, or at least a hundredth of one.
         loop {
             let mut all = files(dir)?;
-            if all.iter().map(|(_, path)| size(path)).sum::<u64>() <= max_size {
+            // In a flood, the current file outgrows its part before it is finished. Others must not pay for that.
+            let counted =
+                |path: &Path| size(path).min(if begins_with(path, CURRENT) { max_size / FILES } else { u64::MAX });
+            if all.iter().map(|(_, path)| counted(path)).sum::<u64>() <= max_size {
                 return Ok(());
             }
             all.retain(|(_, path)| !begins_with(path, CURRENT));
@@ -215,6 +218,18 @@ mod tests {
         let (text, problems) = left(|_, line| if line == 7 { "user:alice" } else { "robot:ci" }.into());
         assert_eq!(text.matches("user:alice").count(), 50);
         assert_eq!(problems, ["robot:ci (audit log)"]);
+    }
+
+    #[test]
+    fn a_flood_in_the_current_file_pushes_out_no_older_records() {
+        let (folder, shortage) = (tempfile::tempdir().expect("a folder"), Shortage::of(Pool::AuditLog));
+        let config = AuditConfig { stdout: false, max_size: ByteSize::b(MAX_SIZE), max_age: Duration::from_secs(3600) };
+        let record = |who| format!("{}\n", serde_json::json!({"who": who, "address": "::1", "authenticated_by": "a"}));
+        let older = folder.path().join("audit-1.jsonl");
+        fs::write(&older, record("user:alice")).expect("written");
+        fs::write(folder.path().join(CURRENT), record("robot:ci").repeat(1000)).expect("written");
+        Pruner::default().prune(folder.path(), &config, &shortage).expect("pruned");
+        assert!(older.exists() && shortage.problems().is_empty());
     }
 
     #[test]
