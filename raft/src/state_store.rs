@@ -68,6 +68,8 @@ pub(crate) struct Progress {
     pub(crate) index: u64,
     /// The members at that index.
     pub(crate) members: Arc<[Member]>,
+    /// The log index of that membership. A move changes it, but not the layout.
+    pub(crate) members_revision: u64,
     /// The log index at which the membership, or the placement of blobs, last changed.
     pub(crate) layout_revision: u64,
     /// The level of the state.
@@ -249,6 +251,7 @@ fn progress_at(applied: &Applied, layout: &Layout, level: u32) -> Progress {
     Progress {
         index: applied.log_id.as_ref().map_or(0, |log_id| log_id.index),
         members: membership.nodes().map(member).collect(),
+        members_revision: applied.membership.log_id().as_ref().map_or(0, |log_id| log_id.index),
         layout_revision: layout.revision,
         level,
     }

@@ -106,7 +106,7 @@ impl Consensus {
     /// leader may remove it.
     pub(super) fn follow_replication(&self) {
         let progress = self.inner.watches.progress.borrow().clone();
-        self.inner.confirmed.follow(&progress.members, progress.layout_revision);
+        self.inner.confirmed.follow(&progress.members, progress.members_revision);
         let metrics = self.raft().metrics().borrow_watched().clone();
         let committed = metrics.cluster_committed.map_or(0, |log_id| log_id.index);
         for (id, matched) in metrics.replication.into_iter().flatten() {

@@ -15,7 +15,7 @@ pub(crate) struct Confirmed(Arc<Mutex<BTreeMap<NodeId, ConfirmedLog>>>);
 struct ConfirmedLog {
     /// The node's address, once that is known.
     address: Option<String>,
-    /// The revision at which that has last changed. Reports of less may come from the process at the old address.
+    /// A revision since which that has not changed. Reports of less may come from the process at the old address.
     moved_at: u64,
     /// The highest index that was committed and that the node had on its disk.
     index: u64,
@@ -52,8 +52,11 @@ impl Confirmed {
         nodes.retain(|id, _| members.iter().any(|member| member.id == *id));
         for Member { id, record, .. } in members {
             let known = nodes.entry(*id).or_default();
-            if known.address.replace(record.peer_address.clone()).is_some_and(|former| former != record.peer_address) {
-                (known.index, known.moved_at, known.is_lost) = (0, revision, false);
+            match known.address.replace(record.peer_address.clone()) {
+                // After a restart, it is not known when the node last moved.
+                None => known.moved_at = revision,
+                Some(former) if former == record.peer_address => {}
+                Some(_) => (known.index, known.moved_at, known.is_lost) = (0, revision, false),
             }
         }
     }
