@@ -90,7 +90,11 @@ impl Defined {
             (kind, name) => name.split_once('/').map_or((kind, name), |(issuer, _)| ("issuer", issuer)),
         };
         let wanted = Some(format!("{kind}:{name}")).filter(|wanted| !self.0.contains(wanted))?;
+        let is_other_kind =
+            |known: &&String| ["user", "robot", "group"].iter().any(|it| **known == format!("{it}:{name}"));
         let similar = self.0.iter().find(|known| strsim::osa_distance(known, &wanted) == 1);
+        let similar =
+            similar.or_else(|| self.0.iter().filter(|_| kind != "signer" && kind != "issuer").find(is_other_kind));
         let advice = similar
             .map_or_else(String::new, |similar| format!("; did you mean {}?", similar.trim_start_matches("signer:")));
         Some(match kind {

@@ -180,7 +180,8 @@ impl Consensus {
                     cluster_id = %own,
                     other_cluster_id = %other,
                     "not ready: some peers belong to another cluster, and no member of this node's cluster answers. \
-                     Check `peers` and `data_dir`"
+                     Check `peers` and `data_dir`. A node that was once started without `peers` has a cluster of its own: \
+                     if it has no images, start it with a new directory"
                 );
             }
             tokio::time::sleep(ASKED_EVERY).await;
