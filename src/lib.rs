@@ -14,7 +14,6 @@ mod documents;
 mod escape;
 mod feed;
 mod health;
-mod hooks;
 mod http;
 mod image;
 mod incompatible;

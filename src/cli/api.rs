@@ -110,7 +110,7 @@ pub(super) struct Query {
 
     /// Print JSON
     #[arg(long)]
-    pub(super) json: bool,
+    json: bool,
 }
 
 impl Query {

@@ -24,7 +24,6 @@ mod fsck;
 mod gc;
 mod habits;
 mod help;
-mod hook;
 mod input;
 #[cfg(test)]
 mod json_tests;
@@ -113,8 +112,6 @@ enum Command {
     Retention(retention::Retention),
     #[command(subcommand)]
     Scrub(scrub::Scrub),
-    #[command(subcommand)]
-    Hook(hook::HookCommand),
     #[command(subcommand, hide = true)]
     Settings(former::Settings),
     #[command(subcommand)]
@@ -183,7 +180,6 @@ pub(crate) fn run() -> ExitCode {
         Command::Policy(policy) => policy.run(),
         Command::Repository(repository) => repository.run(),
         Command::Retention(retention) => retention.run(),
-        Command::Hook(hook) => hook.run(),
         Command::Scrub(scrub) => scrub.run(),
         Command::Settings(settings) => settings.run(),
         Command::User(user) => user.run(),

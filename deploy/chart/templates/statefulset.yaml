@@ -196,12 +196,10 @@ spec:
               mountPath: /etc/flotilla/upstreams
               readOnly: true
             {{- end }}
-            {{- range $use, $secret := .Values.secretFiles }}
-            {{- if $secret }}
-            - name: secrets-of-{{ $use }}
-              mountPath: /etc/flotilla/secrets/{{ $use }}
+            {{- if (.Values.secretFiles).issuers }}
+            - name: issuer-secrets
+              mountPath: /etc/flotilla/secrets/issuers
               readOnly: true
-            {{- end }}
             {{- end }}
             {{- if include "flotilla.caBundle" . }}
             - name: ca-bundle
@@ -234,15 +232,13 @@ spec:
             defaultMode: 288
             items: [{key: .dockerconfigjson, path: config.json}]
         {{- end }}
-        {{- range $use, $secret := .Values.secretFiles }}
-        {{- if $secret }}
-        - name: secrets-of-{{ $use }}
+        {{- with (.Values.secretFiles).issuers }}
+        - name: issuer-secrets
           secret:
-            secretName: {{ $secret }}
+            secretName: {{ . }}
             defaultMode: 288
-            # Without it, only the documents that name its files fail.
+            # Without it, only single sign-on fails.
             optional: true
-        {{- end }}
         {{- end }}
         {{- with include "flotilla.caBundle" . }}
         - name: ca-bundle
