@@ -345,6 +345,9 @@ async fn put_on_terms(node: &Node, documents: Vec<Document>, terms: Terms) -> Re
     node.consensus.read_barrier().await?;
     let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
     let now_ms = node.consensus.now_ms();
+    // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
+    let merged_at = documents.iter().any(|it| it.name.kind() == "revocations").then(|| node.consensus.applied_index());
+    let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
     let (mut changes, differing) = blocking_http(move || {
         let defined = in_force.defined_with(&registry, &documents)?;
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
