@@ -71,7 +71,7 @@ pub(crate) struct Config {
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: PathBuf,
 
-    /// Directory with the secrets that documents name. The client secrets of issuers are in its subdirectory `issuers`
+    /// Directory with the secrets that documents name. Those of issuers and hooks are in its subdirectories `issuers` and `hooks`
     #[arg(long, value_name = "DIR", default_value = "/etc/flotilla/secrets")]
     pub(crate) secrets_dir: PathBuf,
 

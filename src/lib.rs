@@ -14,6 +14,7 @@ mod documents;
 mod escape;
 mod feed;
 mod health;
+mod hooks;
 mod http;
 mod image;
 mod incompatible;

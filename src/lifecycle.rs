@@ -323,6 +323,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.uploads.start(&node.tasks);
     node.running.start(&node.tasks);
     node.fetcher.start(&node.tasks);
+    node.hooks.start(&node.tasks);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
     let (mut began, mut recognised) = (Instant::now(), Instant::now());
     loop {

@@ -13,6 +13,7 @@ use crate::cluster::settings::MemberSettings;
 use crate::config::{Auth, Config};
 use crate::documents::in_force::InForce;
 use crate::feed::Feed;
+use crate::hooks::Hooks;
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
@@ -56,6 +57,7 @@ pub(crate) struct Node {
     pub(crate) running: Running,
     pub(crate) guard: Data<Guard>,
     pub(crate) feed: Feed,
+    pub(crate) hooks: Hooks,
     /// The metrics of the client port.
     pub(crate) requests: RequestMetrics,
     /// The audit log, unless clients need not log in.
@@ -113,6 +115,7 @@ impl Node {
             problems: Problems::default(),
             settings: MemberSettings::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
+            hooks: Hooks::new(consensus.clone(), documents.clone(), config.clone()),
             peers: blobs.peers().clone(),
             config,
             consensus,

@@ -138,10 +138,23 @@ upstreams:
   # /etc/flotilla/upstreams/config.json
   credentials: ""
 
+# The registry's documents, as a list or as one text. Each install, upgrade and rollback applies them, and deletes those that are gone.
+# `[]` deletes all that came from here, and null changes nothing. See docs/gitops.md
+documents: null
+
+# The job that applies them
+documentsJob:
+  # Where it reaches the nodes. Needed with a certificate of your own
+  url: ""
+  podLabels: {}
+  podAnnotations: {}
+
 # Secrets whose keys documents can name
 secretFiles:
   # A Secret with the client secrets for single sign-on. See docs/sign-on.md
   issuers: ""
+  # A Secret with the URLs, tokens and keys of hooks. See docs/hooks.md
+  hooks: ""
 
 # Regular backups of everything, to an S3 bucket or a volume. See docs/backup.md
 backup:

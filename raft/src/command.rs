@@ -9,6 +9,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::cursor::Cursor;
 use crate::level;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
@@ -200,6 +201,28 @@ pub enum Command {
         /// Whether it came from another registry, as with `FetchManifest`.
         is_fetched: bool,
     },
+    /// Records how far a hook has got. A cursor never moves back. From level 7 on.
+    MoveCursor {
+        /// The document that the cursor belongs to.
+        document: DocumentName,
+        /// Its new value. An earlier gap is kept unless this has one.
+        cursor: Cursor,
+    },
+    /// Like `ChangeBlocks`, when the rules about space are made from several documents. From level 7 on.
+    ChangeDelegated {
+        /// The documents. Each is named once.
+        changes: Vec<DocumentChange>,
+        /// Applied only if each document meets this condition.
+        condition: Option<DocumentCondition>,
+        /// The new rules for apply, if the settings are among the documents.
+        rules: Option<Box<RuleSet>>,
+        /// The new rules about space, from all documents about retention.
+        space: Box<SpaceRules>,
+        /// The manifests that each block stops from now on; none if it is deleted.
+        blocks: Vec<(DocumentName, Vec<Digest>)>,
+        /// Applied only if this is still the revision of the last change to any document about retention.
+        retention_revision: u64,
+    },
 }
 
 /// When a manifest was last pulled.
@@ -293,6 +316,8 @@ impl Command {
             Self::ReleaseBlobs(_) => "release-blobs",
             Self::ChangeBlocks { .. } => "change-blocks",
             Self::RestorePartialManifest { .. } => "restore-partial-manifest",
+            Self::MoveCursor { .. } => "move-cursor",
+            Self::ChangeDelegated { .. } => "change-delegated",
         }
     }
 
@@ -323,6 +348,8 @@ impl Command {
             Self::ReleaseBlobs(_) => level::RELEASED_BLOBS,
             Self::ChangeBlocks { .. } => level::BLOCKS,
             Self::RestorePartialManifest { .. } => level::PARTIAL_RESTORE,
+            Self::MoveCursor { .. } => level::HOOKS,
+            Self::ChangeDelegated { .. } => level::DELEGATIONS,
         }
     }
 
@@ -340,9 +367,12 @@ impl Command {
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
             Self::ChangeDocuments { changes, .. }
             | Self::ChangeRetention { changes, .. }
+            | Self::ChangeDelegated { changes, .. }
             | Self::ChangeBlocks { changes, .. } => {
                 // The rules repeat what some of the texts contain.
-                2 * changes.iter().filter_map(|change| change.text.as_ref()).map(String::len).sum::<usize>()
+                let texts: usize = changes.iter().filter_map(|change| change.text.as_ref()).map(String::len).sum();
+                let retained = if let Self::ChangeDelegated { space, .. } = self { &space.retained[..] } else { &[] };
+                2 * texts + retained.iter().map(|rule| rule.repositories.len() + 24).sum::<usize>()
             }
             Self::RecordPulls(pulls) => pulls.len() * PULLED_BYTES,
             Self::Collect { orphans: digests, .. } | Self::CollectUntagged { digests, .. } => {
@@ -358,6 +388,7 @@ impl Command {
             | Self::DrainNode { .. }
             | Self::RaiseLevel { .. }
             | Self::DeleteRepository { .. }
+            | Self::MoveCursor { .. }
             | Self::EvictManifest { .. } => 0,
             Self::ReleaseBlobs(blobs) => blobs.len() * PULLED_BYTES,
         }
@@ -390,6 +421,8 @@ impl Command {
             | Self::RecordPulls(_)
             | Self::ReleaseBlobs(_)
             | Self::ChangeBlocks { .. }
+            | Self::ChangeDelegated { .. }
+            | Self::MoveCursor { .. }
             | Self::EvictManifest { .. } => None,
         }
     }

@@ -79,6 +79,12 @@ pub const LENIENT_YAML: u32 = 7;
 /// bcrypt hashes.
 pub const SIGN_ON: u32 = 7;
 
+/// Hooks and their cursors. The state records up to which revision it has forgotten changes.
+pub const HOOKS: u32 = 7;
+
+/// Access rules and retention rules can be split into named documents.
+pub const DELEGATIONS: u32 = 7;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -16,6 +16,7 @@ pub mod command;
 pub mod consensus;
 #[cfg(test)]
 mod consensus_tests;
+mod cursor;
 pub mod json;
 pub mod level;
 pub mod machine;
@@ -47,6 +48,7 @@ pub use consensus::{
     Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,
     RemoveError, Search, ServeError, StartError, Stopped, WholeState, replaced_by,
 };
+pub use cursor::{Cursor, Gap, Stall};
 pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};

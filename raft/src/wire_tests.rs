@@ -214,12 +214,30 @@ fn commands() -> Vec<(&'static str, Command)> {
                 blocks: vec![("block/a".parse().expect("a name"), vec![digest("m")])],
             },
         ),
+        ("move-cursor", Command::MoveCursor { document: "hook/a".parse().expect("a name"), cursor: cursor() }),
+        (
+            "change-delegated",
+            Command::ChangeDelegated {
+                changes: vec![DocumentChange { name: "retention/a".parse().expect("a name"), text: None }],
+                condition: None,
+                rules: None,
+                space: Box::new(space()),
+                blocks: Vec::new(),
+                retention_revision: 4,
+            },
+        ),
         ("release-blobs", Command::ReleaseBlobs(vec![("library/redis".parse().expect("a name"), digest("b"))])),
         (
             "evict-manifest",
             Command::EvictManifest { repository: "library/redis".parse().expect("a name"), digest: digest("m") },
         ),
     ]
+}
+
+fn cursor() -> crate::Cursor {
+    let place = crate::Place { revision: 9, number: 2 };
+    let stall = Some(crate::Stall { place, since_ms: 5, reason: "no answer".into() });
+    crate::Cursor { place, waiting_since_ms: Some(4), stall, gap: Some(crate::Gap { first: 2, last: 3, time_ms: 6 }) }
 }
 
 #[test]
@@ -254,6 +272,7 @@ fn rows_of_state_keep_their_form() {
     );
     golden("row-tag", Kind::Row, &TagRecord { digest: digest("m"), revision: 9, time_ms: 5, actor: "alice".into() });
     let link = LinkRecord { size: 5, inline: true, revision: 3, uses: 2, unused_since_ms: 6, former_uses: 0 };
+    golden("row-cursor", Kind::Row, &cursor());
     golden("row-link", Kind::Row, &link);
     golden("row-link-former", Kind::Row, &LinkRecord { former_uses: 1, ..link });
     golden("row-total", Kind::Row, &TotalSize { bytes: 9, shared_bytes: 4 });

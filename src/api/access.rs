@@ -69,9 +69,7 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
             Some(Reason::Admins) => format!("members of the group {ADMINS} may do everything"),
             // It may name other accounts.
             Some(Reason::Rule(_)) if !may_audit => "an access rule allows it".to_owned(),
-            Some(Reason::Rule(number)) => {
-                format!("rules[{number}] of the document access says “{}”", rule.unwrap_or_default())
-            }
+            Some(Reason::Rule(_)) => rule.unwrap_or_default(),
             Some(Reason::Kubernetes) => "a role in Kubernetes allows it".to_owned(),
             None if !exists => "there is no such account".to_owned(),
             None if !is_self && who.contains('/') && who.starts_with("user:") => {

@@ -2,20 +2,25 @@
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
-use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, delete, get, post, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{
     Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry, WholeState as _, level,
 };
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::propose;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
+use crate::documents::delegation::is_retention;
+use crate::documents::in_force::DocumentError;
+use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
+use crate::documents::source::{DocumentSource, SyncError, SyncPlan, is_empty_list};
 use crate::documents::{self, CHANGE_MAX, Document, parse_stored};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -30,11 +35,18 @@ use crate::values::text;
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
 
+/// How often a change of retention rules is tried while other nodes change other documents with such rules.
+const ATTEMPTS_MAX: usize = 50;
+
+/// A node changes retention rules for one request at a time, so that only nodes compete.
+static CHANGING_RETENTION: Mutex<()> = Mutex::const_new(());
+
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes
         .service(list_documents)
         .service(put_documents)
+        .service(sync_documents)
         .service(get_document)
         .service(delete_document)
         .service(document_history)
@@ -152,10 +164,73 @@ async fn put_documents(
 ) -> Result<HttpResponse, HttpError> {
     let expected = revision::expected(&request)?;
     let is_restored = query(&request, "restore").is_some_and(|value| value == "true");
-    let since = query(&request, "unchanged_since").map(|text| text.parse()).transpose();
-    let unchanged_since = since.map_err(|_| refused("unchanged_since must be a revision"))?;
+    let terms = Terms { expected, unchanged_since: unchanged_since(&request)?, is_restored, ..Terms::default() };
     let documents = documents_in(&node, &request, payload).await?;
-    Ok(changed(&node, put_on_terms(&node, documents, Terms { expected, unchanged_since, is_restored }).await?).await)
+    Ok(changed(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
+}
+
+/// Applies the documents of a source, and deletes those that it had before. It never removes or shrinks a block, or restores a
+/// revoked token or a former password.
+#[utoipa::path(
+    params(
+        ("source" = String, Query, description = "Any name for the place where the documents are declared"),
+        ("dry_run" = Option<bool>, Query, description = "Only say what would change"),
+        ("unchanged_since" = Option<u64>, Query,
+            description = "Only change the documents if none was applied or deleted after this revision"),
+    ),
+    request_body(
+        content = String, content_type = "application/yaml", description = "All documents of the source, or `[]` for none"
+    ),
+    responses(
+        (status = 200, body = DocumentChanges),
+        (status = 400, body = Object, description = "A document is invalid; the message contains the line"),
+        (status = 409, body = Object, description = "A document needs an upgrade to be complete"),
+        (status = 412, body = Object, description = "A document has changed in the meantime"),
+    )
+)]
+#[post("/api/v1/documents/sync")]
+async fn sync_documents(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let source = DocumentSource::new(&query(&request, "source").unwrap_or_default()).map_err(refused)?;
+    let since = unchanged_since(&request)?;
+    let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
+    let documents = documents_or_none(&node, &request, payload, true).await?;
+    node.consensus.read_barrier().await?;
+    let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let plan = blocking_http(move || match source.plan(&registry, documents) {
+        Ok(plan) => Ok(plan),
+        Err(SyncError::Storage(error)) => Err(error.into()),
+        Err(SyncError::Refused(reason)) => Err(refused(reason)),
+    });
+    let SyncPlan { put, deleted, warnings } = plan.await?;
+    // With 503, a pipeline would wait for something that only a person may do.
+    if let Some(Document { name, .. }) = put.iter().find(|document| document.level > node.consensus.level()) {
+        return Err(HttpError::conflict(format!(
+            "{name} needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again"
+        )));
+    }
+    let terms = Terms { unchanged_since: Some(since.unwrap_or(applied).min(applied)), is_dry_run, ..Terms::default() };
+    let mut changes = put_on_terms(&node, put, deleted, terms).await?;
+    for (document, warning) in warnings {
+        match changes.iter_mut().find(|change| change.document == document) {
+            Some(change) => change.warnings.push(warning),
+            None => changes.push(ChangedDocument {
+                document,
+                revision: applied,
+                result: DocumentResult::Unchanged,
+                warnings: vec![warning],
+            }),
+        }
+    }
+    Ok(changed(&node, changes).await)
+}
+
+fn unchanged_since(request: &HttpRequest) -> Result<Option<u64>, HttpError> {
+    let since = query(request, "unchanged_since").map(|text| text.parse()).transpose();
+    since.map_err(|_| refused("unchanged_since must be a revision"))
 }
 
 /// The documents in the body of a request.
@@ -163,6 +238,15 @@ pub(super) async fn documents_in(
     node: &Node,
     request: &HttpRequest,
     payload: web::Payload,
+) -> Result<Vec<Document>, HttpError> {
+    documents_or_none(node, request, payload, false).await
+}
+
+async fn documents_or_none(
+    node: &Node,
+    request: &HttpRequest,
+    payload: web::Payload,
+    may_be_none: bool,
 ) -> Result<Vec<Document>, HttpError> {
     let mut memory = node.oci.bodies.share();
     let body = read_body(request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await;
@@ -173,6 +257,9 @@ pub(super) async fn documents_in(
     blocking_http(move || {
         let _memory = memory;
         let text = text::decode(&body).map_err(refused)?;
+        if may_be_none && is_empty_list(&text) {
+            return Ok(Vec::new());
+        }
         let is_flattened = is_form && !text.contains('\n') && !text.starts_with('{');
         let advice = if is_flattened { "; `curl -d` removes line ends: use --data-binary" } else { "" };
         match parse_stored(&text).map_err(|invalid| refused(format_args!("{invalid}{advice}")))? {
@@ -234,7 +321,7 @@ async fn delete_document(
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
     let (document, expected) = (name(path)?, revision::expected(&request)?);
-    let revision = change(&node, documents::delete(document.clone(), expected.map(DocumentCondition::At))).await?;
+    let revision = commit(&node, Vec::new(), vec![document.clone()], expected.map(DocumentCondition::At)).await?;
     let deleted = ChangedDocument { document, revision, result: DocumentResult::Deleted, warnings: Vec::new() };
     Ok(changed(&node, vec![deleted]).await)
 }
@@ -309,6 +396,53 @@ pub(super) async fn change(node: &Node, command: Command) -> Result<u64, HttpErr
     Ok(revision)
 }
 
+/// Applies some documents and deletes others, in one change.
+async fn commit(
+    node: &Node,
+    put: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    condition: Option<DocumentCondition>,
+) -> Result<u64, HttpError> {
+    let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(is_retention);
+    if !has_retention || !node.consensus.reaches_level(level::DELEGATIONS).await {
+        return change(node, documents::change(put, deleted, condition, None)).await;
+    }
+    let _turn = CHANGING_RETENTION.lock().await;
+    let mut refusal = None;
+    for _ in 0..ATTEMPTS_MAX {
+        node.consensus.read_barrier().await?;
+        let (rules, known) = retention_with(node, put.clone(), deleted.clone()).await?;
+        // Nothing else has changed, so the request's own condition has failed.
+        if let Some((_, error)) = refusal.take_if(|(before, _)| *before == known) {
+            return Err(error);
+        }
+        match change(node, documents::change(put.clone(), deleted.clone(), condition, Some((rules.space, known)))).await
+        {
+            Err(error) if error.status_code() == StatusCode::PRECONDITION_FAILED => refusal = Some((known, error)),
+            result => return result,
+        }
+    }
+    Err(HttpError::unavailable("other retention rules keep changing; try again"))
+}
+
+/// The retention rules after a change, and the revision of the last change to such rules that they include.
+pub(super) async fn retention_with(
+    node: &Node,
+    put: Vec<Document>,
+    deleted: Vec<DocumentName>,
+) -> Result<(RetentionRules, u64), HttpError> {
+    let (registry, in_force) = (node.consensus.registry().clone(), node.documents.clone());
+    blocking_http(move || {
+        let known = registry.kind_revision("retention")?;
+        match in_force.retention_with(&registry, &put, &deleted) {
+            Ok(rules) => Ok((rules, known)),
+            Err(DocumentError::Storage(error)) => Err(error.into()),
+            Err(unreadable) => Err(HttpError::conflict(format!("{unreadable}: correct or delete it first"))),
+        }
+    })
+    .await
+}
+
 /// The response to a refusal, with the upgrade as a way out where it is one.
 pub(super) fn explained(node: &Node, refusal: Refusal) -> HttpError {
     if !matches!(refusal, Refusal::DocumentsFull { .. }) || node.consensus.level() >= level::BLOCK_ROOM {
@@ -327,7 +461,7 @@ pub(super) async fn put_all(
     documents: Vec<Document>,
     expected: Option<u64>,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
-    put_on_terms(node, documents, Terms { expected, ..Terms::default() }).await
+    put_on_terms(node, documents, Vec::new(), Terms { expected, ..Terms::default() }).await
 }
 
 /// What a request says about its documents.
@@ -339,9 +473,15 @@ struct Terms {
     unchanged_since: Option<u64>,
     /// Whether they come from a backup.
     is_restored: bool,
+    is_dry_run: bool,
 }
 
-async fn put_on_terms(node: &Node, documents: Vec<Document>, terms: Terms) -> Result<Vec<ChangedDocument>, HttpError> {
+async fn put_on_terms(
+    node: &Node,
+    documents: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    terms: Terms,
+) -> Result<Vec<ChangedDocument>, HttpError> {
     node.consensus.read_barrier().await?;
     let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
     let now_ms = node.consensus.now_ms();
@@ -378,18 +518,27 @@ async fn put_on_terms(node: &Node, documents: Vec<Document>, terms: Terms) -> Re
         Ok::<_, HttpError>((changes, differing))
     })
     .await?;
-    let Some(level) = differing.iter().map(|document| document.level).max() else { return Ok(changes) };
-    super::require_level(node, level).await?;
+    let result = DocumentResult::Deleted;
+    changes.extend(deleted.iter().map(|name| ChangedDocument {
+        document: name.clone(),
+        revision: 0,
+        result,
+        warnings: Vec::new(),
+    }));
+    if terms.is_dry_run || (differing.is_empty() && deleted.is_empty()) {
+        return Ok(changes);
+    }
+    super::require_level(node, differing.iter().map(|document| document.level).max().unwrap_or_default()).await?;
     let made: Vec<_> = changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged).collect();
     let condition = match (terms.expected, terms.unchanged_since, made.as_slice()) {
         (Some(expected), ..) => Some(DocumentCondition::At(expected)),
-        (_, Some(_), [only]) => Some(DocumentCondition::At(only.revision)),
+        (_, Some(_), [only]) if deleted.is_empty() => Some(DocumentCondition::At(only.revision)),
         // Below that level, a change since `compare` goes unnoticed.
         (_, since, _) => {
             since.filter(|_| node.consensus.level() >= level::UNCHANGED_SINCE).map(DocumentCondition::UnchangedSince)
         }
     };
-    let revision = change(node, documents::put(differing, condition)).await?;
+    let revision = commit(node, differing, deleted, condition).await?;
     made.into_iter().for_each(|change| change.revision = revision);
     Ok(changes)
 }

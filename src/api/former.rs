@@ -125,7 +125,7 @@ async fn delete_policy(
     name: web::Path<String>,
 ) -> Result<HttpResponse, HttpError> {
     let condition = revision::expected(&request)?.map(DocumentCondition::At);
-    Ok(done(change(&node, documents::delete(policy(&name)?, condition)).await?))
+    Ok(done(change(&node, documents::change(Vec::new(), vec![policy(&name)?], condition, None)).await?))
 }
 
 async fn policy_history(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {

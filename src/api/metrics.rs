@@ -86,6 +86,7 @@ fn page(node: &Node) -> String {
     node.requests.register(&mut registry);
     node.admission.metrics.register(&mut registry);
     node.running.register(&mut registry);
+    node.hooks.register(&mut registry);
     node.secret.register(&mut registry);
     node.fetcher.metrics().register(&mut registry);
     node.upkeep.scrub().register(&mut registry);

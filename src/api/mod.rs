@@ -10,6 +10,7 @@ pub(crate) mod cluster;
 pub(crate) mod documents;
 pub(crate) mod former;
 pub(crate) mod gc;
+pub(crate) mod hooks;
 pub(crate) mod images;
 pub(crate) mod metrics;
 pub(crate) mod nodes;
@@ -44,6 +45,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     nodes::configure(routes);
     gc::configure(routes);
     scrub::configure(routes);
+    hooks::configure(routes);
     retention::configure(routes);
     repositories::configure(routes);
     documents::configure(routes);

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use super::documents::{documents_in, refused};
-use crate::documents::retention::RetentionRules;
-use crate::http::error::{HttpError, blocking_http};
+use super::documents::{documents_in, refused, retention_with};
+use crate::documents::delegation::is_retention;
+use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
 use crate::node::Node;
@@ -83,7 +83,7 @@ async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError
 
 /// Lists the tags that these retention rules would delete. Applies nothing, and lists no images without a tag.
 #[utoipa::path(
-    request_body(content = String, content_type = "application/yaml", description = "A document of the kind `retention`"),
+    request_body(content = String, content_type = "application/yaml", description = "Documents of the kind `retention`. Those in force with other names count, too"),
     responses((status = 200, body = RetentionPlan), (status = 400, description = "The document is invalid")),
 )]
 #[post("/api/v1/retention/preview")]
@@ -93,10 +93,11 @@ async fn preview_retention(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let documents = documents_in(&node, &request, payload).await?;
-    let document = documents.into_iter().find(|document| document.name.kind() == "retention");
-    let document = document.ok_or_else(|| refused("the body has no document with `kind: retention`"))?;
-    let rules = blocking_http(move || RetentionRules::parse(&document.text).map_err(refused)).await?;
+    if !documents.iter().any(|document| is_retention(&document.name)) {
+        return Err(refused("the body has no document with `kind: retention`"));
+    }
     let freshness = node.catch_up().await?;
+    let (rules, _) = retention_with(&node, documents, Vec::new()).await?;
     let revision = node.consensus.applied_index();
     let _turn = shares::turn().await?;
     // When images without a tag are due follows from the rules in force, so that would mislead.

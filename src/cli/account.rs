@@ -143,6 +143,10 @@ pub(super) struct AddRobot {
     #[arg(long = "group", value_name = "GROUP", value_parser = name)]
     groups: Vec<String>,
 
+    /// Contact no node. Print the document, for Git, and write the token to standard error, for a secret store
+    #[arg(long)]
+    print: bool,
+
     #[command(flatten)]
     lifetime: Lifetime,
 
@@ -315,10 +319,19 @@ impl RobotCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::Add(AddRobot { name, groups, lifetime, query }) => {
+                Self::Add(AddRobot { name, groups, print, lifetime, query }) => {
                     let (token, stored) = lifetime.new_token();
-                    let created = json!({ "name": name, "token": token, "expires": stored.expires });
-                    put(&query.node, &Robot::new(name.clone(), groups, vec![stored]), None).await?;
+                    let mut created = json!({ "name": name, "token": token, "expires": stored.expires });
+                    let robot = Robot::new(name.clone(), groups, vec![stored]);
+                    if print {
+                        let document = serde_saphyr::to_string(&robot)?;
+                        if !query.json {
+                            complain(format_args!("token: {token}"));
+                        }
+                        created["document"] = json!(document);
+                        return query.show(&created, |_| document.trim_end().to_owned());
+                    }
+                    put(&query.node, &robot, None).await?;
                     query.show(&created, |_| format!("created robot {name}\ntoken: {token}"))
                 }
                 Self::List(query) => list_robots(&query).await,

@@ -110,7 +110,7 @@ pub(super) struct Query {
 
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 impl Query {

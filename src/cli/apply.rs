@@ -1,26 +1,28 @@
 //! `flotilla apply`: compares documents with those in force, says what they remove, and applies them.
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::DocumentName;
-use reqwest::{Method, RequestBuilder, StatusCode};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::json;
 use similar::TextDiff;
 
-use super::api::{self, Node};
+use super::api::{self, NoAnswer, Node};
 use super::documents::{show_changes, text_at};
 use super::output::{Format, complain, say, say_lines};
-use super::stopped::{decides_on_pods, show_stopped};
+use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, retention};
-use crate::api::documents::DocumentVersions;
+use crate::api::documents::{DocumentChanges, DocumentResult, DocumentVersions};
+use crate::documents::source::{DocumentSource, is_empty_list, without_source};
 use crate::documents::{Document, files, join, parse_stored, removals};
 use crate::values::text;
 
 /// Apply documents from files: all of them or none. They are settings, policies, signers, blocks, access
-/// rules, retention rules with quotas, issuers and accounts.
+/// rules, retention rules with quotas, issuers, accounts and hooks.
 ///
-/// Each replaces the whole document with its name; other documents do not change. In a terminal, the command asks before
+/// Each replaces the whole document with its name; other documents only change with --prune. In a terminal, the command asks before
 /// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, and before it
 /// stops images that run in Kubernetes from starting again.
 #[derive(Debug, clap::Args)]
@@ -46,6 +48,19 @@ pub(super) struct Apply {
     #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     if_match: Option<u64>,
 
+    /// Also delete what an earlier run with --prune applied from the same source, and is no longer there. Blocks stay. A file
+    /// with `[]` deletes everything from the source
+    #[arg(long, conflicts_with = "if_match")]
+    prune: bool,
+
+    /// Any name for the source of the documents, for --prune; default: the absolute path of --file
+    #[arg(long, value_name = "NAME", requires = "prune")]
+    source: Option<String>,
+
+    /// Keep trying for this long while no node answers, or the cluster has no quorum
+    #[arg(long, value_name = "DURATION", value_parser = input::duration)]
+    wait: Option<Duration>,
+
     #[command(flatten)]
     format: Format,
 
@@ -56,13 +71,9 @@ pub(super) struct Apply {
 impl Apply {
     pub(super) fn run(self) -> anyhow::Result<()> {
         // The node checks them again, but only this check can name the file in its errors.
-        let documents = match self.is_piped() {
-            true => parse_stored(&text::read_stdin()?).context("standard input")?,
-            false => files::read(&self.file)?,
-        };
-        ensure!(!documents.is_empty(), "there is no document on standard input");
+        let (documents, source) = (self.read()?, self.prune.then(|| self.source()).transpose()?);
         if !self.dry_run {
-            return api::run(self.apply(documents));
+            return api::run(self.apply_in_time(&documents, source.as_deref()));
         }
         if let Some(flaw) = documents.iter().find_map(|document| document.flaw.as_ref()) {
             bail!("{flaw}");
@@ -75,17 +86,70 @@ impl Apply {
         self.file.as_os_str() == "-"
     }
 
-    async fn apply(&self, documents: Vec<Document>) -> anyhow::Result<()> {
+    fn read(&self) -> anyhow::Result<Vec<Document>> {
+        if !self.is_piped() {
+            let is_none = self.prune && self.file.is_file() && is_empty_list(&text::read(&self.file)?);
+            return if is_none { Ok(Vec::new()) } else { files::read(&self.file) };
+        }
+        let text = text::read_stdin()?;
+        if self.prune && is_empty_list(&text) {
+            return Ok(Vec::new());
+        }
+        let documents = parse_stored(&text).context("standard input")?;
+        ensure!(!documents.is_empty(), "there is no document on standard input");
+        Ok(documents)
+    }
+
+    fn source(&self) -> anyhow::Result<String> {
+        let name = match &self.source {
+            Some(name) => name.clone(),
+            None if self.is_piped() => bail!("--prune needs --source NAME for documents on standard input"),
+            // Not through links: those of a ConfigMap lead to another directory after each change.
+            None => PathBuf::from_iter(std::path::absolute(&self.file)?.components()).display().to_string(),
+        };
+        DocumentSource::new(&name).map_err(|reason| anyhow::anyhow!("--source: {reason}"))?;
+        Ok(name)
+    }
+
+    async fn apply_in_time(&self, documents: &[Document], source: Option<&str>) -> anyhow::Result<()> {
+        let (began, mut last) = (Instant::now(), String::new());
+        loop {
+            match self.apply(documents, source).await {
+                Err(error) if error.is::<NoAnswer>() && self.wait.is_some_and(|wait| began.elapsed() < wait) => {
+                    let reason = format!("{error:#}");
+                    if reason != last {
+                        complain(format_args!("{reason}; trying again"));
+                    }
+                    last = reason;
+                    tokio::time::sleep(api::PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn apply(&self, documents: &[Document], source: Option<&str>) -> anyhow::Result<()> {
         let (DocumentVersions { revision, versions }, _) = self.node.get("/api/v1/documents").await?;
-        for document in &documents {
+        for document in documents {
             if let Some(flaw) = &document.flaw {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
         }
         let (mut is_asked, mut changes_retention, mut deciding) = (false, false, Vec::new());
-        for Document { name, text, .. } in &documents {
+        let body =
+            if documents.is_empty() { "[]".to_owned() } else { join(documents.iter().map(|it| it.text.clone())) };
+        if let Some(source) = source {
+            let DocumentChanges { changes, .. } = self.sync(source, &body, revision, true).await?.json().await?;
+            for name in changes.iter().filter(|it| it.result == DocumentResult::Deleted).map(|it| &it.document) {
+                complain(format_args!("{name}: this deletes it, because the source no longer has it"));
+                show_stopped_without(&self.node, name, &[]).await;
+                (is_asked, changes_retention) = (true, changes_retention || name.kind() == "retention");
+            }
+        }
+        for Document { name, text, .. } in documents {
+            let text = &without_source(text);
             let old = match versions.iter().any(|version| version.document == *name) {
-                true => Some(text_at(&self.node, name, revision).await?),
+                true => Some(without_source(&text_at(&self.node, name, revision).await?)),
                 false => None,
             };
             is_asked |= self.show(name, old.as_deref(), text);
@@ -105,16 +169,32 @@ impl Apply {
                 None => {}
             }
         }
-        let body = join(documents.into_iter().map(|document| document.text));
         let fill = |request: RequestBuilder| match self.if_match {
-            Some(revision) => request.body(body).header("if-match", format!("\"{revision}\"")),
-            None => request.body(body).query(&[("unchanged_since", revision)]),
+            Some(revision) => request.body(body.clone()).header("if-match", format!("\"{revision}\"")),
+            None => request.body(body.clone()).query(&[("unchanged_since", revision)]),
         };
-        show_changes(self.node.send(Method::PUT, "/api/v1/documents", fill).await?, self.format).await?;
+        let response = match source {
+            Some(source) => self.sync(source, &body, revision, false).await?,
+            None => self.node.send(Method::PUT, "/api/v1/documents", fill).await?,
+        };
+        show_changes(response, self.format).await?;
         if changes_retention {
             retention::warn_of_deletions(&self.node).await;
         }
         Ok(())
+    }
+
+    async fn sync(&self, source: &str, body: &str, revision: u64, is_dry_run: bool) -> anyhow::Result<Response> {
+        let query =
+            [("source", source), ("unchanged_since", &revision.to_string()), ("dry_run", &is_dry_run.to_string())];
+        let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query).timeout(api::PATIENCE);
+        let response = self.node.open(Method::POST, "/api/v1/documents/sync", fill).await?;
+        // During a rolling upgrade, a later attempt gets a newer node.
+        ensure!(
+            response.status() != StatusCode::NOT_FOUND,
+            NoAnswer("this node runs a release before 0.14, which cannot prune".to_owned())
+        );
+        api::accepted(response).await
     }
 
     /// Prints what changes. Returns whether that should be confirmed.

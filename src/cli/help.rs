@@ -9,7 +9,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
     ("Run nodes", &["dev", "serve", "check-config", "secret", "ca"]),
     ("Operate the cluster", &["status", "cluster", "node", "drill", "scrub", "fsck"]),
     ("Change settings, rules and policies", &["apply", "get", "history", "rollback", "delete"]),
-    ("Manage images", &["repository", "tag", "watch", "retention", "gc", "block", "unblock"]),
+    ("Manage images", &["repository", "tag", "watch", "hook", "retention", "gc", "block", "unblock"]),
     ("Control access", &["user", "robot", "access", "audit"]),
     ("Back up and migrate", &["export", "import"]),
     ("Work with Kubernetes", &["policy", "running", "node-setup", "credential-provider"]),

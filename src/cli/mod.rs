@@ -24,6 +24,7 @@ mod fsck;
 mod gc;
 mod habits;
 mod help;
+mod hook;
 mod input;
 #[cfg(test)]
 mod json_tests;
@@ -112,6 +113,8 @@ enum Command {
     Retention(retention::Retention),
     #[command(subcommand)]
     Scrub(scrub::Scrub),
+    #[command(subcommand)]
+    Hook(hook::HookCommand),
     #[command(subcommand, hide = true)]
     Settings(former::Settings),
     #[command(subcommand)]
@@ -180,6 +183,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Policy(policy) => policy.run(),
         Command::Repository(repository) => repository.run(),
         Command::Retention(retention) => retention.run(),
+        Command::Hook(hook) => hook.run(),
         Command::Scrub(scrub) => scrub.run(),
         Command::Settings(settings) => settings.run(),
         Command::User(user) => user.run(),

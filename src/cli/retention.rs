@@ -56,10 +56,11 @@ impl Plan {
             true => parse_stored(&text::read_stdin()?).context("standard input")?,
             false => files::read(&file)?,
         };
-        let rules = documents.into_iter().find(|document| document.name.kind() == "retention");
-        let rules = rules.with_context(|| format!("{} has no document with `kind: retention`", file.display()))?;
-        rules.flaw.iter().for_each(|flaw| complain(format_args!("warning: {flaw}")));
-        let fill = |request: reqwest::RequestBuilder| request.body(rules.text).timeout(api::PATIENCE);
+        let rules = Vec::from_iter(documents.into_iter().filter(|document| document.name.kind() == "retention"));
+        ensure!(!rules.is_empty(), "{} has no document with `kind: retention`", file.display());
+        rules.iter().flat_map(|rules| &rules.flaw).for_each(|flaw| complain(format_args!("warning: {flaw}")));
+        let body = crate::documents::join(rules.into_iter().map(|rules| rules.text));
+        let fill = |request: reqwest::RequestBuilder| request.body(body).timeout(api::PATIENCE);
         let response = self.query.node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
         ensure!(
             response.status() != StatusCode::NOT_FOUND,

@@ -1,4 +1,4 @@
-//! The document `access/default`: who may do what. All rules allow something, so their order does not matter.
+//! The documents `access/NAME`: who may do what. All rules allow something, so their order does not matter.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,6 +8,7 @@ use flotilla_raft::rules::GlobMatcher;
 use serde::Deserialize;
 
 use super::account::is_name;
+use super::delegation::{Delegation, Part};
 use super::issuer::is_username;
 use super::references::References;
 #[cfg(test)]
@@ -69,6 +70,11 @@ pub(super) struct Written {
     #[serde(rename = "kind")]
     #[cfg_attr(test, schema(ignore))]
     _kind: serde::de::IgnoredAny,
+    /// Leave this out for the default document. A named one only has effect within the paths that `delegations` gives it.
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::Name>))]
+    name: Option<String>,
+    /// Only in the default document: the named documents, with their paths.
+    delegations: Option<Vec<Delegation>>,
     /// The rules. What no rule allows is refused, except to administrators.
     #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<WrittenRule>,
@@ -92,12 +98,14 @@ struct WrittenRule {
     repositories: Vec<String>,
 }
 
-/// The rules of the document.
+/// The rules of a document, or those in force of all of them.
 #[derive(Debug, Default)]
-pub(crate) struct AccessRules(Vec<Rule>);
+pub(crate) struct AccessRules(Vec<Rule>, pub(super) Part);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Rule {
+    /// Where it is written, as in `rules[0] of the document access`.
+    place: String,
     who: BTreeSet<String>,
     may: Permission,
     repositories: Vec<GlobMatcher>,
@@ -117,14 +125,38 @@ impl AccessRules {
     /// # Errors
     /// It is invalid. The message contains the position.
     pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
-        let Written { rules, .. } = yaml(text)?;
+        let Written { name, delegations, rules, .. } = yaml(text)?;
+        let part = Part::new(name, delegations)?;
+        let is_global = |rule: &WrittenRule| matches!(rule.may, Permission::Admin | Permission::Audit);
+        if let Some(number) = rules.iter().position(is_global).filter(|_| part.name.is_some()) {
+            let reason =
+                "admin and audit apply to the whole registry, so only the document without a name can grant them";
+            return Err(InvalidDocument(format!("rules[{number}].may: {reason}")));
+        }
+        let document = part.name.as_ref().map_or("access".to_owned(), |name| format!("access/{name}"));
         if rules.len() > RULES_MAX {
             return Err(InvalidDocument(format!("rules: at most {RULES_MAX} are allowed")));
         }
         let rules = rules.into_iter().enumerate().map(|(number, rule)| {
-            rule.compiled(is_new).map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
+            let compiled = rule.compiled(format!("rules[{number}] of the document {document}"), is_new);
+            compiled.map_err(|reason| InvalidDocument(format!("rules[{number}].{reason}")))
         });
-        rules.collect::<Result<_, _>>().map(Self)
+        Ok(Self(rules.collect::<Result<_, _>>()?, part))
+    }
+
+    /// The rules of the default document, and then those of the others within their paths.
+    pub(super) fn merged(documents: &[&Self]) -> Self {
+        let Some(Self(own, default)) = documents.iter().find(|document| document.1.name.is_none()) else {
+            return Self::default();
+        };
+        let delegated = documents.iter().flat_map(|Self(rules, part)| {
+            rules.iter().filter_map(move |rule| {
+                let within = rule.repositories.iter().filter(|glob| default.allows(part, glob.as_str()));
+                let repositories: Vec<_> = within.cloned().collect();
+                (!repositories.is_empty()).then(|| Rule { repositories, ..rule.clone() })
+            })
+        });
+        Self(own.iter().cloned().chain(delegated).collect(), Part::default())
     }
 
     pub(super) fn references(&self) -> References {
@@ -145,12 +177,13 @@ impl AccessRules {
         self.0.iter().filter(covers).map(|rule| (&rule.who, rule.may))
     }
 
-    /// What a rule says, as in `group:payments, robot:ci may push payments/**`. Long lists are cut.
+    /// Where a rule is and what it says, such as `group:payments, robot:ci may push payments/**`. Long lists are cut.
     pub(crate) fn sentence(&self, number: usize) -> Option<String> {
-        let Rule { who, may, repositories } = self.0.get(number)?;
+        let Rule { place, who, may, repositories } = self.0.get(number)?;
         let who: Vec<_> = who.iter().map(String::as_str).collect();
         let repositories: Vec<_> = repositories.iter().map(|glob| glob.as_str()).collect();
-        Some(format!("{} may {may} {}", first_few(&who), first_few(&repositories)).trim_end().to_owned())
+        let sentence = format!("{} may {may} {}", first_few(&who), first_few(&repositories));
+        Some(format!("{place} says “{}”", sentence.trim_end()))
     }
 
     /// What the rules allow one of these subjects, as permissions with the pattern that each is for, if any.
@@ -181,7 +214,7 @@ impl AccessRules {
 }
 
 impl WrittenRule {
-    fn compiled(self, is_new: bool) -> Result<Rule, String> {
+    fn compiled(self, place: String, is_new: bool) -> Result<Rule, String> {
         let Self { who, may, repositories } = self;
         for (field, length) in [("who", who.len()), ("repositories", repositories.len())] {
             if length > LIST_MAX {
@@ -210,7 +243,7 @@ impl WrittenRule {
             patterns::compile(Names::Repositories, pattern, is_new)
                 .map_err(|reason| format!("repositories[{number}]: {reason}"))
         });
-        Ok(Rule { repositories: compiled.collect::<Result<_, _>>()?, who: who.into_iter().collect(), may })
+        Ok(Rule { place, repositories: compiled.collect::<Result<_, _>>()?, who: who.into_iter().collect(), may })
     }
 }
 
@@ -237,6 +270,26 @@ mod tests {
 
     fn rules(text: &str) -> AccessRules {
         AccessRules::parse(&format!("kind: access\nrules:\n{text}")).expect("valid rules")
+    }
+
+    #[test]
+    fn a_named_document_only_counts_within_its_paths() {
+        let parse = |fields: &str| AccessRules::parse(&format!("{{kind: access, {fields}}}"));
+        let default = parse("delegations: [{name: pay, path: pay}]").unwrap();
+        let patterns = "['**', 'pay*/**', 'payroll/**', '{pay,web}/**', pay, 'pay/api/**']";
+        let rules = format!("rules: [{{who: [anonymous], may: push, repositories: {patterns}}}]");
+        let [pay, other] = ["pay", "other"].map(|name| parse(&format!("name: {name}, {rules}")).unwrap());
+        let pushable = |documents: &[&AccessRules]| {
+            let merged = AccessRules::merged(documents);
+            ["pay", "pay/api/a", "pay/b", "payroll/a", "web/a"]
+                .map(|it| may(&merged, &[ANONYMOUS], Permission::Push, it))
+        };
+        assert_eq!(pushable(&[&default, &pay]), [true, true, false, false, false]);
+        assert_eq!([pushable(&[&default, &other]), pushable(&[&pay])], [[false; 5]; 2]);
+        for fields in ["rules: [{who: [anonymous], may: audit}]", "delegations: [{name: b, path: web}]"] {
+            assert!(parse(&format!("name: pay, {fields}")).unwrap_err().0.contains("without a name"), "{fields}");
+        }
+        assert!(parse("delegations: [{name: pay, path: 'pay/**'}]").unwrap_err().0.contains("without patterns"));
     }
 
     fn names(who: &[&str]) -> Vec<String> {

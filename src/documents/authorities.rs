@@ -1,4 +1,4 @@
-//! The field `ca` of upstreams and issuers: certificate authorities that are trusted for this one server, besides those of
+//! The field `ca` of upstreams, issuers and hooks: certificate authorities that are trusted for this one server, besides those of
 //! the system.
 
 use reqwest::Certificate;

@@ -103,6 +103,15 @@ impl Block {
         Ok(block)
     }
 
+    /// Whether it stops everything that another block stops.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        let has = |tag: &FormerTag| self.former_tags.as_ref().is_some_and(|tags| tags.contains(tag));
+        self.image == other.image
+            && (self.stops_any_digest() || !other.stops_any_digest())
+            && other.digests.iter().all(|digest| self.digests.contains(digest))
+            && other.former_tags.iter().flatten().all(has)
+    }
+
     /// Whether it stops its tag whatever that names.
     pub(crate) fn stops_any_digest(&self) -> bool {
         self.digests.is_empty() || self.unresolved == Some(true)

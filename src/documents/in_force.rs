@@ -6,6 +6,7 @@
 //! |---|---|
 //! | access, user, robot, issuer, signer | It grants nothing |
 //! | revocations | All personal tokens and sessions are refused |
+//! | hook | It sends nothing, and keeps its position |
 //! | policy | It objects to every image in its namespaces |
 //! | retention, settings, block | What depends on it fails with [`DocumentError::Unreadable`] |
 //!
@@ -21,6 +22,8 @@ use parking_lot::Mutex;
 use super::access::AccessRules;
 use super::account::{Robot, User};
 use super::block::{Block, Blocks};
+use super::delegation::is_retention;
+use super::hook::Hook;
 use super::issuer::Issuer;
 use super::policy::Policy;
 use super::references::{Defined, References};
@@ -50,9 +53,12 @@ struct Kinds {
     revocations: OfKind<Revocations>,
     blocks: OfKind<Block>,
     signers: OfKind<Signer>,
+    hooks: OfKind<Hook>,
     default_settings: Arc<Settings>,
     /// The blocks that were read last, with their index.
     indexed_blocks: Mutex<(Versions<Block>, Arc<Blocks>)>,
+    /// The documents with access rules that were read last, and their rules in force.
+    merged_access: Mutex<(Versions<AccessRules>, Arc<AccessRules>)>,
 }
 
 /// What a document says, and since when.
@@ -132,13 +138,45 @@ impl InForce {
         Ok(self.0.signers.at(registry, revision)?.iter().filter_map(|stored| stored.parsed.clone().ok()).collect())
     }
 
+    /// The retention rules of all documents together. They count as new when any of these changes or is deleted.
     pub(crate) fn retention(&self, registry: &Registry) -> Result<Versioned<RetentionRules>, DocumentError> {
+        let revision = registry.kind_revision(RetentionRules::KIND)?;
         let stored = self.0.retention.at(registry, NOW)?;
-        Ok(stored.first().map(|stored| stored.versioned()).transpose()?.unwrap_or_default())
+        let since_ms = match stored.iter().find(|stored| stored.revision >= revision) {
+            _ if stored.is_empty() => return Ok(Versioned::default()),
+            Some(newest) => newest.since_ms,
+            None => registry.space_rules_since_ms()?,
+        };
+        Ok(Versioned { content: self.retention_with(registry, &[], &[])?.into(), revision, since_ms })
     }
 
+    /// The retention rules once some documents have been applied, and others deleted.
+    pub(crate) fn retention_with(
+        &self,
+        registry: &Registry,
+        new: &[Document],
+        deleted: &[DocumentName],
+    ) -> Result<RetentionRules, DocumentError> {
+        let stored = self.0.retention.at(registry, NOW)?;
+        let mut all = BTreeMap::from_iter(stored.iter().map(|stored| (&stored.name, stored.parsed.clone())));
+        all.retain(|name, _| !deleted.contains(name));
+        for Document { name, text, .. } in new.iter().filter(|document| is_retention(&document.name)) {
+            all.insert(name, StoredDocument::new(name.clone(), 0, 0, text.as_str().into()).parsed);
+        }
+        // Without the rules of an unreadable one, tags might be deleted that it keeps.
+        let all = all.into_values().collect::<Result<Vec<_>, _>>()?;
+        Ok(RetentionRules::merged(&Vec::from_iter(all.iter().map(Arc::as_ref))))
+    }
+
+    /// The access rules of all documents together.
     pub(crate) fn access(&self, registry: &Registry) -> Result<Arc<AccessRules>, StorageError> {
-        Ok(self.0.access.readable(registry)?.pop().unwrap_or_default().content)
+        let stored = self.0.access.at(registry, NOW)?;
+        let mut merged = self.0.merged_access.lock();
+        if !Arc::ptr_eq(&merged.0, &stored) {
+            let rules = AccessRules::merged(&Vec::from_iter(stored.iter().filter_map(|it| it.parsed.as_deref().ok())));
+            *merged = (stored, rules.into());
+        }
+        Ok(merged.1.clone())
     }
 
     pub(crate) fn users(&self, registry: &Registry) -> Result<Vec<Versioned<User>>, StorageError> {
@@ -151,6 +189,11 @@ impl InForce {
 
     pub(crate) fn issuers(&self, registry: &Registry) -> Result<Vec<Versioned<Issuer>>, StorageError> {
         self.0.issuers.readable(registry)
+    }
+
+    pub(crate) fn hooks(&self, registry: &Registry) -> Result<Vec<(DocumentName, Versioned<Hook>)>, StorageError> {
+        let stored = self.0.hooks.at(registry, NOW)?;
+        Ok(stored.iter().filter_map(|stored| Some((stored.name.clone(), stored.versioned().ok()?))).collect())
     }
 
     /// `None` if the document is unreadable.
@@ -191,8 +234,10 @@ impl InForce {
             revocations,
             blocks,
             signers,
+            hooks,
             default_settings: _,
             indexed_blocks: _,
+            merged_access: _,
         } = &*self.0;
         let all = [
             settings.reviews(registry)?,
@@ -205,6 +250,7 @@ impl InForce {
             revocations.reviews(registry)?,
             blocks.reviews(registry)?,
             signers.reviews(registry)?,
+            hooks.reviews(registry)?,
         ];
         Ok(all.into_iter().flatten().collect())
     }
@@ -289,6 +335,7 @@ kinds! {
     "revocations": Revocations = |text, _| Revocations::parse(text);
     "block": Block = |text, _| Block::parse(text);
     "signer": Signer = |text, _| Signer::parse(text);
+    "hook": Hook = |text, _| Hook::parse(text);
 }
 
 struct StoredDocument<T> {
@@ -359,8 +406,9 @@ impl<T: FromDocument> OfKind<T> {
             }
             turn = Some(self.parsing.lock());
         };
-        // A kind with a single document is also its name.
-        let names = T::KIND.parse().map(|only| vec![only]).or_else(|_| registry.document_names())?;
+        // There is only one document with settings, and admission reads it at earlier revisions.
+        let only = T::KIND.parse().ok().filter(|_| T::KIND == Settings::KIND);
+        let names = only.map_or_else(|| registry.document_names(), |only| Ok(vec![only]))?;
         let mut found = Vec::new();
         for name in names.into_iter().filter(|name| name.kind() == T::KIND) {
             let version = registry.document_at(&name, revision.min(changed))?;

@@ -277,7 +277,7 @@ impl WrittenLogin {
 }
 
 /// Whether this can be a key in a Secret of Kubernetes. None leads out of its directory.
-fn is_file_name(name: &str) -> bool {
+pub(super) fn is_file_name(name: &str) -> bool {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
     (1..=253).contains(&name.len()) && !name.starts_with('.') && name.chars().all(is_allowed)
 }

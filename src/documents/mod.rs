@@ -1,4 +1,4 @@
-//! Documents: settings, policies, blocks, signers, access and retention rules, accounts and issuers, written in YAML or
+//! Documents: settings, policies, blocks, signers, access and retention rules, accounts, issuers and hooks, written in YAML or
 //! JSON. Each begins with its `kind`. Kinds of which there can be several also have a `name`.
 //!
 //! All kinds share one command in the log, one API ([`crate::api`]) and one set of CLI commands. Settings take effect
@@ -12,9 +12,11 @@ pub(crate) mod account;
 mod alias;
 pub(crate) mod authorities;
 pub(crate) mod block;
+pub(crate) mod delegation;
 pub(crate) mod demand;
 pub(crate) mod files;
 pub(crate) mod former_tag;
+pub(crate) mod hook;
 pub(crate) mod image_reference;
 pub(crate) mod images;
 pub(crate) mod in_force;
@@ -31,6 +33,7 @@ pub(crate) mod revocations;
 pub(crate) mod schema;
 pub(crate) mod settings;
 pub(crate) mod signer;
+pub(crate) mod source;
 mod spelling;
 mod split;
 #[cfg(test)]
@@ -49,6 +52,7 @@ use serde::Deserialize;
 use access::AccessRules;
 use account::{Robot, User};
 use block::Block;
+use hook::Hook;
 use issuer::Issuer;
 use policy::Policy;
 use references::{Defined, References};
@@ -87,6 +91,7 @@ enum Kind {
     Block,
     Signer,
     Revocations,
+    Hook,
 }
 
 /// The field that all kinds have.
@@ -140,7 +145,7 @@ impl Document {
             yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("missing field `kind`") {
                 true => InvalidDocument(format!(
                     "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer, \
-                 retention, block, signer or revocations"
+                 retention, block, signer, revocations or hook"
                 )),
                 false => InvalidDocument(reason),
             })?;
@@ -181,14 +186,19 @@ impl Document {
                 (format!("signer/{}", signer.name), None)
             }
             Kind::Access => {
-                references = AccessRules::read(padded, is_new).map_err(|invalid| at("access", &invalid))?.references();
-                ("access".to_owned(), None)
+                let rules = AccessRules::read(padded, is_new).map_err(|invalid| at("access", &invalid))?;
+                references = rules.references();
+                let name;
+                (name, level) = rules.1.describe("access", &mut references);
+                (name, None)
             }
             Kind::Retention => {
                 let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at("retention", &invalid))?;
                 references.repositories = retention.patterns();
+                let name;
+                (name, level) = retention.part.describe("retention", &mut references);
                 space = Some(Box::new(retention.space));
-                ("retention".to_owned(), None)
+                (name, None)
             }
             Kind::User => {
                 let user = User::parse(padded).map_err(|invalid| at("user", &invalid))?;
@@ -211,6 +221,11 @@ impl Document {
                 references.define("issuer", [&issuer.name]);
                 references.define("group", issuer.group_names());
                 (format!("issuer/{}", issuer.name), None)
+            }
+            Kind::Hook => {
+                let hook = Hook::parse(padded).map_err(|invalid| at("hook", &invalid))?;
+                (level, references.repositories) = (level::HOOKS, hook.patterns());
+                (format!("hook/{}", hook.name), None)
             }
             Kind::Revocations => {
                 Revocations::parse(padded).map_err(|invalid| at("revocations", &invalid))?;
@@ -309,34 +324,35 @@ fn numbered<T>(list: &str, rules: &[T], pattern: fn(&T) -> &String) -> Vec<(Stri
 
 /// The command that applies documents: all of them or none.
 pub(crate) fn put(documents: Vec<Document>, condition: Option<DocumentCondition>) -> Command {
-    let rules = documents.iter().find_map(|document| document.rules.clone());
-    let space = documents.iter().find_map(|document| document.space.clone());
-    let blocks = documents.iter().filter(|document| document.name.kind() == "block");
-    let blocks = blocks.map(|block| (block.name.clone(), block.blocked.clone())).collect();
-    let changes = documents.into_iter().map(|Document { name, text, .. }| DocumentChange { name, text: Some(text) });
-    change(changes.collect(), condition, rules, space, blocks)
+    change(documents, Vec::new(), condition, None)
 }
 
-fn change(
-    changes: Vec<DocumentChange>,
+/// The command that applies some documents and deletes others. Once rules can be delegated, a change of those about retention
+/// needs `merged`: the rules about space from all of them, and the revision of the last change that these include.
+pub(crate) fn change(
+    documents: Vec<Document>,
+    deleted: Vec<DocumentName>,
     condition: Option<DocumentCondition>,
-    rules: Option<Box<RuleSet>>,
-    space: Option<Box<SpaceRules>>,
-    blocks: Vec<(DocumentName, Vec<Digest>)>,
+    merged: Option<(SpaceRules, u64)>,
 ) -> Command {
-    match space {
-        space if !blocks.is_empty() => Command::ChangeBlocks { changes, condition, rules, space, blocks },
-        Some(space) => Command::ChangeRetention { changes, condition, rules, space },
-        None => Command::ChangeDocuments { changes, condition, rules },
+    let deletes = |kind: &str| deleted.iter().any(|name| name.kind() == kind);
+    let rules = documents.iter().find_map(|document| document.rules.clone());
+    let rules = rules.or_else(|| deletes("settings").then(Box::default));
+    let space = documents.iter().find_map(|document| document.space.clone());
+    let space = space.or_else(|| deletes("retention").then(Box::default));
+    let blocks = documents.iter().map(|document| (document.name.clone(), document.blocked.clone()));
+    let blocks = blocks.chain(deleted.iter().map(|name| (name.clone(), Vec::new())));
+    let blocks: Vec<_> = blocks.filter(|(name, _)| name.kind() == "block").collect();
+    let changes = documents.into_iter().map(|Document { name, text, .. }| DocumentChange { name, text: Some(text) });
+    let changes = changes.chain(deleted.into_iter().map(|name| DocumentChange { name, text: None })).collect();
+    match (merged, space) {
+        (Some((space, retention_revision)), _) => {
+            Command::ChangeDelegated { changes, condition, rules, space: Box::new(space), blocks, retention_revision }
+        }
+        (None, space) if !blocks.is_empty() => Command::ChangeBlocks { changes, condition, rules, space, blocks },
+        (None, Some(space)) => Command::ChangeRetention { changes, condition, rules, space },
+        (None, None) => Command::ChangeDocuments { changes, condition, rules },
     }
-}
-
-/// The command that deletes a document.
-pub(crate) fn delete(name: DocumentName, condition: Option<DocumentCondition>) -> Command {
-    let rules = (name.kind() == "settings").then(Box::default);
-    let space = (name.kind() == "retention").then(Box::default);
-    let blocks = Vec::from_iter((name.kind() == "block").then(|| (name.clone(), Vec::new())));
-    change(vec![DocumentChange { name, text: None }], condition, rules, space, blocks)
 }
 
 #[cfg(test)]
@@ -372,7 +388,7 @@ mod tests {
             (format!("{SETTINGS}---\nname: prod\n"), "line 4: begin the document with its kind: "),
             (
                 format!("{SETTINGS}---\nkind: polcy\n"),
-                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer, revocations at line 4",
+                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer, revocations, hook at line 4",
             ),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "unknown field `rule`"),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "at line 8"),

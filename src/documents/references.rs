@@ -17,12 +17,15 @@ const LOOKUPS_MAX: usize = 1000;
 /// What one document defines and uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct References {
-    /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, `signer:NAME`, and `registry:NAME` for each name of this registry.
+    /// `user:NAME`, `robot:NAME`, `group:NAME`, `issuer:NAME`, `signer:NAME`, and `registry:NAME` for each name of this registry,
+    /// and `path:DOCUMENT:PATH` for each delegation.
     defines: Vec<String>,
     /// The clients in access rules and the signers in policies, each after its place.
     pub(super) clients: Vec<(String, String)>,
     /// The patterns for repositories, each after its place.
     pub(super) repositories: Vec<(String, String)>,
+    /// The full name of the document, if it only has effect within the paths that it is given.
+    pub(super) delegated: Option<String>,
 }
 
 impl References {
@@ -81,7 +84,25 @@ impl Defined {
             hosts.iter().map(String::as_str).chain(listed()).any(|host| host == name)
                 && !self.0.contains(&format!("registry:{name}"))
         };
-        references.with_registry(is_own).chain(clients).take(WARNINGS_MAX).collect()
+        references
+            .with_registry(is_own)
+            .chain(self.outside_paths(references))
+            .chain(clients)
+            .take(WARNINGS_MAX)
+            .collect()
+    }
+
+    fn outside_paths(&self, references: &References) -> Vec<String> {
+        let Some(document) = &references.delegated else { return Vec::new() };
+        let prefix = format!("path:{document}:");
+        let paths = Vec::from_iter(self.0.iter().filter_map(|defined| defined.strip_prefix(&prefix)));
+        let Some(first) = paths.first() else {
+            return vec!["it has no effect until the document without a name lists it in `delegations`".to_owned()];
+        };
+        let outside = references.repositories.iter().filter(|(_, it)| !paths.iter().any(|path| is_within(it, path)));
+        outside
+            .map(|(place, it)| format!("{place}: {it:?} has no effect, because it does not begin with {first}/"))
+            .collect()
     }
 
     fn missing(&self, client: &str) -> Option<String> {
@@ -102,4 +123,9 @@ impl Defined {
             _ => format!("there is no {kind} {name} yet{advice}"),
         })
     }
+}
+
+/// Whether a pattern can only match a path and what is below it. A path has no character that is special in a pattern.
+pub(super) fn is_within(pattern: &str, path: &str) -> bool {
+    pattern.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -1,4 +1,4 @@
-//! The document `retention/default`: which tags are kept, and how large repositories may become. It deletes nothing in
+//! The documents `retention/NAME`: which tags are kept, and how large repositories may become. They delete nothing in
 //! repositories that no rule covers.
 
 use std::time::Duration;
@@ -8,6 +8,7 @@ use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules
 use flotilla_raft::{RepositoryName, Tag};
 use serde::Deserialize;
 
+use super::delegation::{Delegation, Part};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, check_time, yaml};
@@ -30,11 +31,16 @@ pub(super) struct Written {
     #[serde(rename = "kind")]
     #[cfg_attr(test, schema(ignore))]
     _kind: serde::de::IgnoredAny,
+    /// Leave this out for the default document. A named one only has effect within the paths that `delegations` gives it.
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::Name>))]
+    name: Option<String>,
+    /// Only in the default document: the named documents, with their paths.
+    delegations: Option<Vec<Delegation>>,
     /// Which tags to keep. A tag stays if any rule keeps it, and nothing is deleted in repositories that no rule
     /// covers. Each rule needs at least one of the `keep_` fields.
     #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<WrittenRule>,
-    /// Limits for the size of repositories.
+    /// Only in the default document: limits for the size of repositories.
     #[serde(default, deserialize_with = "or_empty")]
     quotas: Vec<WrittenQuota>,
 }
@@ -84,15 +90,16 @@ fn optional_duration<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Resul
     duration::deserialize(deserializer).map(Some)
 }
 
-/// The rules of the document.
+/// The rules of a document, or those in force of all of them.
 #[derive(Debug, Default)]
 pub(crate) struct RetentionRules {
     rules: Vec<Rule>,
     /// The rules that every node must apply in the same way.
     pub(crate) space: SpaceRules,
+    pub(super) part: Part,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Rule {
     repositories: GlobMatcher,
     newest: usize,
@@ -125,7 +132,11 @@ impl RetentionRules {
     /// # Errors
     /// It is invalid. The message contains the position.
     pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
-        let Written { rules, quotas, .. } = yaml(text)?;
+        let Written { name, delegations, rules, quotas, .. } = yaml(text)?;
+        let part = Part::new(name, delegations)?;
+        if part.name.is_some() && !quotas.is_empty() {
+            return Err(InvalidDocument("quotas: only the document without a name can have them".into()));
+        }
         for (count, list) in [(rules.len(), "rules"), (quotas.len(), "quotas")] {
             if count > LIST_MAX {
                 return Err(InvalidDocument(format!("{list}: at most {LIST_MAX} are allowed")));
@@ -143,7 +154,24 @@ impl RetentionRules {
             quota.checked().map_err(|reason| InvalidDocument(format!("quotas[{number}].{reason}")))
         });
         let rules = rules.collect::<Result<_, _>>()?;
-        Ok(Self { rules, space: SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? } })
+        Ok(Self { rules, space: SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? }, part })
+    }
+
+    /// The rules of the default document, and then those of the others within their paths.
+    pub(super) fn merged(documents: &[&Self]) -> Self {
+        let Some(default) = documents.iter().find(|document| document.part.name.is_none()) else {
+            return Self::default();
+        };
+        let mut merged = Self { rules: default.rules.clone(), space: default.space.clone(), part: Part::default() };
+        for Self { rules, space, part } in documents {
+            for (rule, retained) in rules.iter().zip(&space.retained) {
+                if default.part.allows(part, &retained.repositories) {
+                    merged.rules.push(rule.clone());
+                    merged.space.retained.push(retained.clone());
+                }
+            }
+        }
+        merged
     }
 
     /// The patterns for repositories, each after its place.

@@ -12,6 +12,7 @@ use crate::timestamp::{expiry, now};
 /// The problems of the state. Blocks.
 pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = quotas(node)?;
+    found.extend(node.hooks.problems()?);
     for (robot, ends) in
         node.guard.access().robot_expiries().into_iter().filter(|(_, ends)| *ends < now() + EXPIRES_SOON)
     {

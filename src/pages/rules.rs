@@ -66,6 +66,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         in_force.filter_map(Result::transpose).collect::<Result<Vec<_>, StorageError>>()
     })
     .await?;
+    let hooks = node.hooks.clone();
+    let hooks = blocking_http(move || hooks.statuses()).await?;
     let (accounts, documents): (Vec<_>, Vec<_>) = documents.into_iter().partition(|(name, _)| is_account(name));
     let content = html! {
         h1 { "Rules" }
@@ -99,6 +101,13 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         @if !quotas.is_empty() {
             h2 { "Quotas" }
             ul { @for quota in &quotas { li { code { (quota.repositories) } ": " (quota) } } }
+        }
+        @if !hooks.is_empty() {
+            h2 { "Hooks" }
+            div.scroll { table {
+                thead { tr { th { "Hook" } th { "Lag" } th { "Error" } } }
+                tbody { @for hook in &hooks { tr { td { (hook.name) } td { (hook.lag()) } td { (hook.trouble()) } } } }
+            } }
         }
         h2 { "Documents" }
         @if documents.is_empty() {

@@ -64,6 +64,10 @@ kinds! {
     UpstreamFailing = "upstream_failing",
     /// An upstream limits the requests of this registry.
     UpstreamLimiting = "upstream_limiting",
+    /// The receiver of a hook has not accepted an event for ten seconds, or is five minutes behind.
+    HookFailing = "hook_failing",
+    /// In the last day, a hook has missed events that were older than `history`.
+    HookGap = "hook_gap",
     /// In the last ten minutes, logins failed for a reason that an operator can fix.
     LoginsRefused = "logins_refused",
     /// In the last ten minutes, one client has filled something that all share, and had to give way.

@@ -196,10 +196,12 @@ spec:
               mountPath: /etc/flotilla/upstreams
               readOnly: true
             {{- end }}
-            {{- if (.Values.secretFiles).issuers }}
-            - name: issuer-secrets
-              mountPath: /etc/flotilla/secrets/issuers
+            {{- range $use, $secret := .Values.secretFiles }}
+            {{- if $secret }}
+            - name: secrets-of-{{ $use }}
+              mountPath: /etc/flotilla/secrets/{{ $use }}
               readOnly: true
+            {{- end }}
             {{- end }}
             {{- if include "flotilla.caBundle" . }}
             - name: ca-bundle
@@ -232,13 +234,15 @@ spec:
             defaultMode: 288
             items: [{key: .dockerconfigjson, path: config.json}]
         {{- end }}
-        {{- with (.Values.secretFiles).issuers }}
-        - name: issuer-secrets
+        {{- range $use, $secret := .Values.secretFiles }}
+        {{- if $secret }}
+        - name: secrets-of-{{ $use }}
           secret:
-            secretName: {{ . }}
+            secretName: {{ $secret }}
             defaultMode: 288
-            # Without it, only single sign-on fails.
+            # Without it, only the documents that name its files fail.
             optional: true
+        {{- end }}
         {{- end }}
         {{- with include "flotilla.caBundle" . }}
         - name: ca-bundle

@@ -3,6 +3,7 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::Registry;
+use crate::cursor::Cursor;
 use crate::names::DocumentName;
 use crate::records::DocumentVersion;
 use crate::state_machine::keys;
@@ -14,6 +15,14 @@ impl Registry {
     /// Damaged data.
     pub fn kind_revision(&self, kind: &str) -> Result<u64, StorageError> {
         Ok(self.row(&keys::kind_revision(kind))?.unwrap_or(0))
+    }
+
+    /// How far a hook has got; `None` if there is no such hook.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn cursor(&self, document: &DocumentName) -> Result<Option<Cursor>, StorageError> {
+        self.row(&keys::cursor(document))
     }
 
     /// A block that stops a manifest; `None` if it is not blocked.

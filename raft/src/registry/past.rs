@@ -195,6 +195,14 @@ impl Registry {
         Ok(self.row(&keys::history_floor())?.unwrap_or(0))
     }
 
+    /// The revision of the last change that has been forgotten since [`crate::level::HOOKS`]; 0 if none has.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn changes_floor(&self) -> Result<u64, StorageError> {
+        Ok(self.row(&keys::changes_floor())?.unwrap_or(0))
+    }
+
     /// Up to `limit` changes after a position, in order.
     ///
     /// # Errors

@@ -128,6 +128,14 @@ impl Registry {
         Ok(self.store.get(&keys::uses(repository, digest))?.is_some())
     }
 
+    /// When the rules about space were last set, in milliseconds since the Unix epoch; 0 if never.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn space_rules_since_ms(&self) -> Result<u64, StorageError> {
+        Ok(self.row::<crate::records::SpaceRecord>(&keys::space_rules())?.map_or(0, |record| record.time_ms))
+    }
+
     /// Whether apply has rules about space.
     ///
     /// # Errors

@@ -92,7 +92,13 @@ impl Registry {
 
     fn verify_meta(&self, key: &[u8], stored: &[u8]) -> Result<(), StorageError> {
         let is = |known: Vec<u8>| key == known;
-        let numbers = [keys::request_floor(), keys::history_floor(), keys::use_count(), keys::pulls_recorded()];
+        let numbers = [
+            keys::request_floor(),
+            keys::history_floor(),
+            keys::use_count(),
+            keys::pulls_recorded(),
+            keys::changes_floor(),
+        ];
         if numbers.iter().any(|known| key == known) || key.starts_with(&keys::kind_revision("")) {
             self.verify_as::<u64>(key, stored)
         } else if is(keys::applied()) {
@@ -111,6 +117,8 @@ impl Registry {
             self.verify_as::<Layout>(key, stored)
         } else if is(keys::total_size()) {
             self.verify_as::<TotalSize>(key, stored)
+        } else if key.starts_with(&keys::cursors()) {
+            self.verify_as::<crate::Cursor>(key, stored)
         } else if key.starts_with(&keys::all_blocks()) {
             self.verify_as::<Vec<Digest>>(key, stored)
         } else if key.starts_with(&keys::all_blocked()) {

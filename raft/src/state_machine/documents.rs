@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
-use super::{Applied, Reader, State, blocks, garbage, keys, long_rows};
+use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, DocumentCondition};
 use crate::level;
@@ -61,6 +61,7 @@ pub(super) fn change(
         state.put(keys::document_version(name, state.index()), &version)?;
         state.put(keys::kind_revision(name.kind()), &state.index())?;
         forget_versions(state, name, VERSIONS_MAX)?;
+        cursors::follow_document(state, name, text.is_some())?;
     }
     for (block, digests) in blocked {
         blocks::set(state, block, digests)?;
@@ -80,6 +81,17 @@ pub(super) fn change(
         garbage::begin_shortening(state)?;
     }
     Ok(Ok(Outcome::Done))
+}
+
+/// The refusal of rules about space that were made from other documents about retention than those in force.
+pub(super) fn stale_retention(
+    state: &State<'_>,
+    changes: &[DocumentChange],
+    known: u64,
+) -> Result<Option<Refusal>, StorageError> {
+    let is_stale = state.get(&keys::kind_revision("retention"))?.unwrap_or(0) != known;
+    let Some(DocumentChange { name, .. }) = changes.first().filter(|_| is_stale) else { return Ok(None) };
+    Ok(Some(Refusal::DocumentChanged { name: name.clone(), current: revision(state, name)? }))
 }
 
 /// Loads and compiles the stored rules.

@@ -5,6 +5,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::journal::{CHANGES, envelopes};
 use super::{State, keys};
+use crate::level;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{Change, Changed, Place, TagVersion};
 use crate::wire::{self, Kind};
@@ -137,10 +138,12 @@ pub(super) fn forget(state: &mut State<'_>) -> Result<(), StorageError> {
         state.delete(key.clone());
         last = Some(key);
     }
-    match floor {
-        Some(floor) => raise_floor(state, floor),
-        None => Ok(()),
+    let Some(floor) = floor else { return Ok(()) };
+    // The floor of the history also rises when a deleted manifest is collected, which costs a hook no event.
+    if state.level()? >= level::HOOKS {
+        state.put(keys::changes_floor(), &floor)?;
     }
+    raise_floor(state, floor)
 }
 
 /// The version that began with this change is kept as long as the tag exists, for reads in the past.

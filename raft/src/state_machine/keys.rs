@@ -104,6 +104,21 @@ pub(crate) fn pulls_recorded() -> Vec<u8> {
     key(Keyspace::Meta, &[b"pulls"])
 }
 
+/// The prefix of all cursors.
+pub(crate) fn cursors() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"cursor/"])
+}
+
+/// The row with the cursor of a document.
+pub(crate) fn cursor(document: &DocumentName) -> Vec<u8> {
+    [cursors(), document.as_str().as_bytes().to_vec()].concat()
+}
+
+/// The row with the revision of the last change that has been forgotten.
+pub(crate) fn changes_floor() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"changes-floor"])
+}
+
 /// The prefix of the marks of repositories that are being deleted.
 pub(crate) fn deletions() -> Vec<u8> {
     key(Keyspace::Meta, &[b"deleting/"])

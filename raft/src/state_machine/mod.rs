@@ -7,6 +7,7 @@
 
 mod blobs;
 mod blocks;
+mod cursors;
 mod documents;
 mod garbage;
 mod history;
@@ -83,7 +84,14 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::ChangeBlocks { changes, condition, rules, space, blocks } => {
             documents::change(state, changes, *condition, rules.as_deref(), space.as_deref(), blocks)
         }
+        Command::ChangeDelegated { changes, condition, rules, space, blocks, retention_revision } => {
+            match documents::stale_retention(state, changes, *retention_revision)? {
+                Some(refusal) => Ok(Err(refusal)),
+                None => documents::change(state, changes, *condition, rules.as_deref(), Some(space), blocks),
+            }
+        }
         Command::DeleteRepository { repository } => repositories::delete(state, repository),
+        Command::MoveCursor { document, cursor } => cursors::advance(state, document, cursor),
         Command::RecordPulls(pulls) => pulls::record(state, pulls),
         Command::EvictManifest { repository, digest } => manifests::evict(state, repository, digest),
         Command::ReleaseBlobs(abandoned) => blobs::release(state, abandoned),

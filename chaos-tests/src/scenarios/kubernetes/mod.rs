@@ -2,6 +2,7 @@
 
 mod backups;
 mod dead_machine;
+mod documents;
 mod faults;
 mod installation;
 mod load;
@@ -58,6 +59,8 @@ enum Scenario {
     PodLogins,
     /// The CronJob writes a backup, from which a new installation is restored.
     Backups,
+    /// Install, upgrade and rollback each leave exactly the documents of the chart's values.
+    Documents,
     /// Uninstalling leaves nothing on the machines, and installing again brings the images back.
     Uninstall,
     /// The commands in `docs/install` work.
@@ -98,6 +101,7 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>) 
         Scenario::ApiServer => faults::api_server(on).await,
         Scenario::PodLogins => pod_logins::pod_logins(on).await,
         Scenario::Backups => backups::backups(on).await,
+        Scenario::Documents => documents::documents(on).await,
         Scenario::Uninstall => operations::uninstall(on).await,
         Scenario::Manual => manual::manual(on).await,
         Scenario::Ipv6 => platforms::ipv6(on).await,

@@ -16,18 +16,7 @@ use crate::wait::patiently;
 const ADMISSION: &str = "admission.enabled=true";
 
 pub(super) async fn upgrade(on: &Installation) -> anyhow::Result<()> {
-    let last = tools::folder().unwrap_or_default().join("last");
-    ensure!(last.is_dir(), "the last release is absent: `make chaos-kubernetes` builds it");
-    let chart = last.join("chart").display().to_string();
-    let description = fs::read_to_string(last.join("chart/Chart.yaml"))?;
-    let version = description.lines().find_map(|line| line.strip_prefix("appVersion: ")).context("no version")?;
-    // Until the next release, today's image has the same version.
-    let tag = format!("{}-released", version.trim_matches('"'));
-    let (name, archive) = (format!("localhost/flotilla:{tag}"), on.cluster.path("last.tar"));
-    images::write_archive(&images::flotilla(&last.join("flotilla"))?, &name, &archive)?;
-    on.cluster.load(&archive, &name).await?;
-    on.apply(&chart, &format!("{ADMISSION},image.tag={tag}")).await?;
-    say("install the last release", settled(on)).await?;
+    install_last_release(on).await?;
     let login = on.first_administrator().await?;
     webhooks::enforce(on, &login).await?;
 
@@ -167,4 +156,20 @@ async fn leaves_nothing(on: &Installation) -> anyhow::Result<()> {
         machine.restart_kubelet().await?;
     }
     Ok(())
+}
+
+/// Installs the chart and the image of the last release, with the webhooks.
+pub(super) async fn install_last_release(on: &Installation) -> anyhow::Result<()> {
+    let last = tools::folder().unwrap_or_default().join("last");
+    ensure!(last.is_dir(), "the last release is absent: `make chaos-kubernetes` builds it");
+    let chart = last.join("chart").display().to_string();
+    let description = fs::read_to_string(last.join("chart/Chart.yaml"))?;
+    let version = description.lines().find_map(|line| line.strip_prefix("appVersion: ")).context("no version")?;
+    // Until the next release, today's image has the same version.
+    let tag = format!("{}-released", version.trim_matches('"'));
+    let (name, archive) = (format!("localhost/flotilla:{tag}"), on.cluster.path("last.tar"));
+    images::write_archive(&images::flotilla(&last.join("flotilla"))?, &name, &archive)?;
+    on.cluster.load(&archive, &name).await?;
+    on.apply(&chart, &format!("{ADMISSION},image.tag={tag}")).await?;
+    say("install the last release", settled(on)).await
 }

@@ -29,6 +29,29 @@ fn blocked_manifests_are_kept() {
 }
 
 #[test]
+fn a_cursor_begins_and_ends_with_its_hook_and_never_moves_back() {
+    use crate::{Cursor, Gap};
+    let (mut memory, document) = (Memory::default(), "hook/a".parse::<crate::DocumentName>().expect("a name"));
+    let to = |cursor| Command::MoveCursor { document: document.clone(), cursor };
+    let at = |revision| Cursor::at(Place::after(revision));
+    let with_gap = |revision| Cursor { gap: Some(Gap { first: 3, last: 4, time_ms: 5 }), ..at(revision) };
+    for (change, wanted) in [
+        (to(at(1)), None),
+        (command("document hook/a - one"), Some(at(2))),
+        (command("document hook/a - two"), Some(at(2))),
+        (to(with_gap(4)), Some(with_gap(4))),
+        (to(at(3)), Some(with_gap(4))),
+        (to(at(5)), Some(with_gap(5))),
+        (command("document hook/a -"), None),
+        (command("document hook/a - three"), Some(at(8))),
+    ] {
+        memory.one(change.clone()).result.expect("done");
+        let stored = memory.rows.get(&keys::cursor(&document));
+        assert_eq!(stored.map(|row| wire::decode(Kind::Row, row).expect("a cursor")), wanted, "{change:?}");
+    }
+}
+
+#[test]
 fn a_backup_brings_back_partial_images() {
     check("restore");
 }

@@ -1,0 +1,109 @@
+//! The HTTP API for hooks: their status, a test event, and skipping. The hooks themselves are documents.
+
+use std::sync::Arc;
+
+use actix_web::{HttpRequest, HttpResponse, get, post, web};
+use flotilla_raft::{Command, Cursor, DocumentName, Place};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_actix_web::service_config::ServiceConfig;
+
+use super::documents::{change, unknown};
+use crate::documents::hook::Hook;
+use crate::hooks::HookStatus;
+use crate::http::error::{HttpError, blocking_http};
+use crate::http::request::{client, query};
+use crate::http::revision::at_revision;
+use crate::node::Node;
+
+/// Registers the routes.
+pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+    routes.service(list_hooks).service(test_hook).service(skip_events);
+}
+
+/// All hooks.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct HookStatuses {
+    /// By name.
+    pub(crate) hooks: Vec<HookStatus>,
+}
+
+/// The result of a test event.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct HookTest {
+    /// The node that has sent it.
+    pub(crate) node: String,
+    /// Why the receiver has not accepted it; null if it has.
+    pub(crate) error: Option<String>,
+}
+
+/// What a hook has skipped.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SkippedEvents {
+    /// The hook continues after this event or revision.
+    pub(crate) after: String,
+}
+
+/// Shows how far each hook is behind, and why.
+#[utoipa::path(responses((status = 200, body = HookStatuses)))]
+#[get("/api/v1/hooks")]
+async fn list_hooks(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let (revision, hooks) = (node.consensus.applied_index(), node.hooks.clone());
+    Ok(at_revision(revision, freshness, &HookStatuses { hooks: blocking_http(move || hooks.statuses()).await? }))
+}
+
+/// Sends an invented push of `flotilla/test:test` to the receiver of a hook.
+#[utoipa::path(
+    params(("name" = String, Path)),
+    responses((status = 200, body = HookTest), (status = 404, body = Object, description = "There is no such hook")),
+)]
+#[post("/api/v1/hooks/{name}/test")]
+async fn test_hook(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    name: web::Path<String>,
+) -> Result<HttpResponse, HttpError> {
+    let (_, hook, _) = find(&node, &name).await?;
+    let error = node.hooks.test(hook, client(&request)?.name().to_string()).await.err();
+    let (node, error) = (node.config.name.to_string(), error.map(|error| format!("{error:#}")));
+    Ok(HttpResponse::Ok().json(HookTest { node, error }))
+}
+
+/// Drops the event that a hook cannot deliver.
+#[utoipa::path(
+    params(
+        ("name" = String, Path),
+        ("all" = Option<bool>, Query, description = "Drop all events that are waiting"),
+    ),
+    responses(
+        (status = 200, body = SkippedEvents),
+        (status = 404, body = Object, description = "There is no such hook"),
+        (status = 409, body = Object, description = "No event is failing"),
+    ),
+)]
+#[post("/api/v1/hooks/{name}/skip")]
+async fn skip_events(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    name: web::Path<String>,
+) -> Result<HttpResponse, HttpError> {
+    let (document, _, cursor) = find(&node, &name).await?;
+    let place = match cursor.stall {
+        _ if query(&request, "all").is_some_and(|value| value == "true") => {
+            Place::after(node.consensus.applied_index())
+        }
+        Some(stall) => stall.place,
+        None => return Err(HttpError::conflict(format!("no event of the hook {name} is failing, so none is skipped"))),
+    };
+    change(&node, Command::MoveCursor { document, cursor: Cursor::at(place) }).await?;
+    Ok(HttpResponse::Ok().json(SkippedEvents { after: place.to_string() }))
+}
+
+async fn find(node: &Node, name: &str) -> Result<(DocumentName, Arc<Hook>, Cursor), HttpError> {
+    let document: DocumentName = format!("hook/{name}").parse()?;
+    node.consensus.read_barrier().await?;
+    let (hooks, wanted) = (node.hooks.clone(), document.clone());
+    let (hook, cursor) = blocking_http(move || hooks.find(&wanted)).await?.ok_or_else(|| unknown(&document))?;
+    Ok((document, hook, cursor))
+}

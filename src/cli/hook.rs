@@ -1,0 +1,81 @@
+//! `flotilla hook`: the status of hooks, a test event, and skipping.
+
+use std::process::ExitCode;
+
+use reqwest::Method;
+
+use super::api::{self, Query};
+use super::output::table;
+use crate::api::hooks::{HookStatuses, HookTest, SkippedEvents};
+use crate::documents::account::is_name;
+
+/// Show whether hooks deliver their events, test one, or skip an event
+///
+/// `flotilla apply` creates a hook, and `flotilla delete hook/NAME` deletes it.
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum HookCommand {
+    /// Print how far each hook is behind, and its last error
+    List(Query),
+    /// Send an invented push of flotilla/test:test. Exits with 1 if the receiver does not accept it
+    Test(OneHook),
+    /// Drop the event that a hook cannot deliver, so that it continues with the next
+    Skip {
+        /// Drop all events that are waiting
+        #[arg(long)]
+        all: bool,
+
+        #[command(flatten)]
+        hook: OneHook,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct OneHook {
+    /// The name of the hook
+    #[arg(value_parser = name)]
+    name: String,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    let name = text.strip_prefix("hook/").unwrap_or(text);
+    is_name(name).then(|| name.to_owned()).ok_or("expected a name from `flotilla hook list`")
+}
+
+impl HookCommand {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        api::run(async {
+            match self {
+                Self::List(query) => drop(query.print(Method::GET, "/api/v1/hooks", list).await?),
+                Self::Test(OneHook { name, query }) => {
+                    let test = query.print(Method::POST, &format!("/api/v1/hooks/{name}/test"), tested).await?;
+                    return Ok(if test.error.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+                }
+                Self::Skip { all, hook: OneHook { name, query } } => {
+                    let what = if all { "all events up to revision" } else { "event" };
+                    let text = |skipped: &SkippedEvents| format!("skipped {what} {}", skipped.after);
+                    query.print(Method::POST, &format!("/api/v1/hooks/{name}/skip?all={all}"), text).await?;
+                }
+            }
+            Ok(ExitCode::SUCCESS)
+        })
+    }
+}
+
+fn list(statuses: &HookStatuses) -> String {
+    if statuses.hooks.is_empty() {
+        return "There are no hooks. `flotilla apply` creates them.".to_owned();
+    }
+    let mut table = table(["hook", "lag", "error"]);
+    table.add_rows(statuses.hooks.iter().map(|hook| vec![hook.name.clone(), hook.lag(), hook.trouble()]));
+    table.trim_fmt()
+}
+
+fn tested(HookTest { node, error }: &HookTest) -> String {
+    match error {
+        None => format!("the receiver has accepted a test event from {node}"),
+        Some(error) => format!("{node} cannot deliver a test event: {error}"),
+    }
+}

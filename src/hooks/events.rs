@@ -1,0 +1,101 @@
+//! Reads the events that a hook has not sent yet.
+
+use std::time::Duration;
+
+use flotilla_raft::{Change, Changed, Cursor, DocumentName, DocumentVersion, Place, Registry, RepositoryName, Tag};
+use flotilla_storage::{Digest, StorageError};
+
+use crate::documents::block::Block;
+use crate::documents::hook::{EventType, Hook};
+use crate::documents::in_force::InForce;
+use crate::feed::BATCH_MAX;
+
+/// Something that a hook reports.
+#[derive(Debug, Clone)]
+pub(super) struct HookEvent {
+    pub(super) place: Place,
+    pub(super) kind: EventType,
+    pub(super) about: About,
+    pub(super) actor: String,
+    /// Since the Unix epoch.
+    pub(super) time: Duration,
+}
+
+/// What an event concerns.
+#[derive(Debug, Clone)]
+pub(super) enum About {
+    /// `digest` is `None` if the tag was deleted, and `previous` if it is new.
+    Tag { repository: RepositoryName, tag: Tag, digest: Option<Digest>, previous: Option<Digest> },
+    /// `block` is `None` if it was lifted.
+    Block { name: String, block: Option<Box<Block>> },
+}
+
+/// The next events of a hook.
+pub(super) struct Pending {
+    /// The stored cursor; `None` if the hook has been deleted.
+    pub(super) stored: Option<Cursor>,
+    pub(super) events: Vec<HookEvent>,
+    /// There are no other events up to here.
+    pub(super) end: Place,
+    /// Whether there were any changes, wanted or not.
+    pub(super) has_changes: bool,
+    /// Whether further changes follow.
+    pub(super) has_more: bool,
+    /// The changes up to this revision have been forgotten.
+    pub(super) floor: u64,
+}
+
+/// The events after a place, or after the stored cursor if that is further. `applied` must have been applied. Blocks.
+///
+/// # Errors
+/// Damaged data, or settings that this release cannot read.
+pub(super) fn pending(
+    registry: &Registry,
+    documents: &InForce,
+    (name, hook): (&DocumentName, &Hook),
+    after: Place,
+    applied: u64,
+) -> Result<Pending, StorageError> {
+    let stored = registry.cursor(name)?;
+    let after = stored.as_ref().map_or(after, |stored| after.max(stored.place));
+    let mut changes = registry.changes(after, BATCH_MAX)?;
+    changes.retain(|(place, _)| place.revision <= applied);
+    let last = changes.last().map(|(place, _)| *place).filter(|_| changes.len() == BATCH_MAX);
+    let end = last.unwrap_or(Place::after(applied)).max(after);
+    let has_blocks = Place::after(registry.kind_revision("block")?) > after;
+    let (has_changes, upstreams) = (has_blocks || !changes.is_empty(), documents.upstreams());
+    let mut events = if has_blocks { of_blocks(registry, after, end)? } else { Vec::new() };
+    for (place, Change { what, repository, tag, digest, previous, actor, time_ms }) in changes {
+        let Some(tag) = tag.filter(|tag| hook.covers(&repository, tag)) else { continue };
+        if hook.includes_cache || upstreams.of(registry, &repository)?.is_none() {
+            let kind = if what == Changed::TagPut { EventType::TagPut } else { EventType::TagDelete };
+            let about = About::Tag { repository, tag, digest, previous };
+            events.push(HookEvent { place, kind, about, actor, time: Duration::from_millis(time_ms) });
+        }
+    }
+    events.retain(|event| hook.events.contains(&event.kind));
+    events.sort_by_key(|event| event.place);
+    // Read last, because changes may have been forgotten in the meantime.
+    let floor = registry.changes_floor()?;
+    Ok(Pending { stored, events, end, has_changes, has_more: last.is_some(), floor })
+}
+
+/// The changes of blocks between two places. Their revisions change no tags, so they are numbered from 0, by name.
+fn of_blocks(registry: &Registry, after: Place, end: Place) -> Result<Vec<HookEvent>, StorageError> {
+    let mut events: Vec<HookEvent> = Vec::new();
+    for name in registry.document_names()?.into_iter().filter(|name| name.kind() == "block") {
+        let mut before = end.revision.checked_add(1);
+        while let Some((revision, DocumentVersion { text, time_ms, actor })) =
+            registry.document_version(&name, before)?.filter(|(revision, _)| Place::after(*revision) > after)
+        {
+            before = Some(revision);
+            let number = events.iter().filter(|event| event.place.revision == revision).count() as u32;
+            let kind = if text.is_some() { EventType::BlockPut } else { EventType::BlockDelete };
+            let block = text.and_then(|text| Block::parse(&text).ok()).map(Box::new);
+            let (about, time) = (About::Block { name: name.name().to_owned(), block }, Duration::from_millis(time_ms));
+            events.push(HookEvent { place: Place { revision, number }, kind, about, actor, time });
+        }
+    }
+    events.retain(|event| after < event.place && event.place <= end);
+    Ok(events)
+}

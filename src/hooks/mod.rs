@@ -1,0 +1,167 @@
+//! Hooks post the events of the registry to other programs. The leader sends them, and the position of each hook is in the
+//! replicated state (ADR 0022).
+//!
+//! Trace: [`events`] reads the state → [`delivery`] keeps the order → [`formats`] → [`sender`].
+
+mod delivery;
+mod events;
+mod formats;
+mod sender;
+mod status;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flotilla_raft::{Consensus, Cursor, DocumentName, Place, Task, Tasks, WholeState as _};
+use flotilla_storage::{Algorithm, Digest, StorageError};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::{Registry, Unit};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use uuid::Uuid;
+
+use crate::blocking::blocking;
+use crate::config::Config;
+use crate::documents::hook::{EventType, Hook};
+use crate::documents::in_force::InForce;
+use crate::problems::Problem;
+use crate::timestamp::now;
+use delivery::Delivery;
+use events::{About, HookEvent};
+use formats::Notification;
+use sender::Sender;
+pub(crate) use status::HookStatus;
+
+/// A node looks for new hooks, and whether it leads, after each log entry: at most and at least this often.
+const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
+const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
+
+/// The hooks of the cluster, on one node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Hooks {
+    consensus: Consensus,
+    documents: InForce,
+    config: Arc<Config>,
+    /// All hooks together read the state on one thread, however many there are.
+    reading: Arc<Semaphore>,
+}
+
+/// What all notifications of a hook say about this registry.
+struct Origin {
+    cluster: Uuid,
+    registry: String,
+}
+
+impl Origin {
+    /// Revisions begin anew after a restore, and Standard Webhooks allows no dot.
+    fn id(&self, Place { revision, number }: Place) -> String {
+        format!("{}_{revision}_{number}", self.cluster.simple())
+    }
+}
+
+impl Hooks {
+    /// Nothing is sent until [`Hooks::start`].
+    pub(crate) fn new(consensus: Consensus, documents: InForce, config: Arc<Config>) -> Self {
+        Self { consensus, documents, config, reading: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Starts the task that sends events while this node leads.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        tasks.spawn("hooks", |task| self.clone().keep_running(task));
+    }
+
+    async fn keep_running(self, task: Task) {
+        // Dropping a set ends its task.
+        let mut running: BTreeMap<(DocumentName, u64), JoinSet<()>> = BTreeMap::new();
+        loop {
+            let (applied, hooks) = (self.consensus.applied_index(), self.clone());
+            let wanted = match self.consensus.leader() == Some(self.consensus.node_id()) {
+                true => blocking(move || hooks.documents.hooks(hooks.consensus.registry())).await.flatten(),
+                false => Ok(Vec::new()),
+            };
+            task.report(wanted.map(|wanted| {
+                let mut former = std::mem::take(&mut running);
+                for (name, hook) in wanted {
+                    let key = (name.clone(), hook.revision);
+                    let mut delivery = former.remove(&key).unwrap_or_default();
+                    // It only ends by a panic, which is reported like any other.
+                    if delivery.is_empty() || delivery.try_join_next().is_some() {
+                        delivery.spawn(Delivery::run(self.clone(), name, hook.content));
+                    }
+                    running.insert(key, delivery);
+                }
+            }));
+            tokio::time::sleep(LOOK_EVERY_MIN).await;
+            self.consensus.wait_applied(applied + 1, LOOK_EVERY_MAX).await;
+        }
+    }
+
+    /// The status of each hook, by name. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn statuses(&self) -> Result<Vec<HookStatus>, StorageError> {
+        let (registry, now_ms) = (self.consensus.registry(), self.consensus.now_ms());
+        let hooks = self.documents.hooks(registry)?.into_iter();
+        let status = |name: DocumentName| {
+            Ok(registry.cursor(&name)?.map(|cursor| HookStatus::new(name.name(), &cursor, now_ms)))
+        };
+        hooks.filter_map(|(name, _)| status(name).transpose()).collect()
+    }
+
+    /// The problems of all hooks. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
+        Ok(self.statuses()?.iter().flat_map(HookStatus::problems).collect())
+    }
+
+    /// Registers the lag of each hook. Blocks.
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let lags = Family::<[(&str, String); 1], Gauge>::default();
+        for HookStatus { name, lag_seconds, .. } in self.statuses().unwrap_or_default() {
+            lags.get_or_create(&[("hook", name)]).set(lag_seconds as i64);
+        }
+        registry.register_with_unit("hook_lag", "How long the next event of a hook has waited", Unit::Seconds, lags);
+    }
+
+    /// A hook and its cursor; `None` if there is no such hook. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn find(&self, name: &DocumentName) -> Result<Option<(Arc<Hook>, Cursor)>, StorageError> {
+        let registry = self.consensus.registry();
+        let hook = self.documents.hooks(registry)?.into_iter().find(|(other, _)| other == name);
+        Ok(hook.map(|(_, hook)| hook.content).zip(registry.cursor(name)?))
+    }
+
+    /// Sends an invented push of `flotilla/test:test` from this node.
+    ///
+    /// # Errors
+    /// Why the receiver has not accepted it.
+    pub(crate) async fn test(&self, hook: Arc<Hook>, actor: String) -> anyhow::Result<()> {
+        let (repository, tag) = ("flotilla/test".parse()?, "test".parse()?);
+        let about = About::Tag { repository, tag, digest: Some(Digest::of(Algorithm::Sha256, b"")), previous: None };
+        let event = HookEvent { place: Place::default(), kind: EventType::TagPut, about, actor, time: now() };
+        let (id, origin) = (format!("test_{}", Uuid::new_v4().simple()), self.origin(&hook).await?);
+        let notification = Notification::new(hook.format, &event, id, &origin.registry);
+        let sent = Sender::new(hook, &self.config.secrets_dir).await?.send(&notification).await;
+        sent.map_err(|undelivered| anyhow::anyhow!(undelivered.reason))
+    }
+
+    async fn origin(&self, hook: &Hook) -> anyhow::Result<Origin> {
+        let (hooks, named) = (self.clone(), hook.registry.clone());
+        let read = move || {
+            let state = hooks.consensus.registry();
+            let listed = || hooks.documents.settings(state).ok()?.registry_names.first().cloned();
+            let own = || hooks.config.advertise_url.rsplit("://").next().unwrap_or_default().trim_end_matches('/');
+            let registry = named.or_else(listed).unwrap_or_else(|| own().to_owned());
+            Ok(Origin { cluster: state.cluster_id()?.context("the cluster has no id")?, registry })
+        };
+        blocking(read).await?
+    }
+}

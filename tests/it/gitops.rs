@@ -1,0 +1,182 @@
+//! Documents that are declared in a source, and rules that are split among teams.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::client::{Client, Way};
+use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::image::Image;
+use chaos_tests::tools;
+use futures::future::try_join_all;
+use serde_json::{Value, json};
+
+use crate::fixture::{ZEROS, command, flotilla, on_cluster_with, on_own_cluster, succeeds};
+
+fn policy(name: &str) -> String {
+    format!("{{kind: policy, name: {name}, mode: warn, default: approve}}")
+}
+
+fn block(digests: &[&str]) -> String {
+    format!("{{kind: block, name: b, image: 'a:b', reason: CVE-1, digests: {digests:?}}}")
+}
+
+fn path(path: &Path) -> Result<&str> {
+    path.to_str().context("a path")
+}
+
+/// Declares these documents in a source: whether that succeeded, and what was said.
+async fn sync(cluster: &Cluster, source: &str, documents: &[&str]) -> Result<(bool, String)> {
+    let file = cluster.folder().join("declared.yaml");
+    fs::write(&file, documents.join("\n---\n"))?;
+    command(cluster, &["apply", "-f", path(&file)?, "--prune", "--source", source, "--yes"]).await
+}
+
+async fn synced(cluster: &Cluster, source: &str, documents: &[&str]) -> Result<String> {
+    let (done, said) = sync(cluster, source, documents).await?;
+    ensure!(done, "{said}");
+    Ok(said)
+}
+
+/// Checks the names of the documents in force, and returns their revisions.
+async fn has(client: &Client, wanted: &str) -> Result<Vec<Value>> {
+    let listed = client.get("/api/v1/documents").await?.expect(&[200])?.json();
+    let versions = listed["versions"].as_array().context("a list")?;
+    let names = Vec::from_iter(versions.iter().filter_map(|version| version["document"].as_str())).join(" ");
+    ensure!(names == wanted, "the documents are {names:?} instead of {wanted:?}");
+    Ok(versions.iter().map(|version| version["revision"].clone()).collect())
+}
+
+fn on_one_node(test: impl AsyncFnOnce(&Cluster) -> Result<()>) -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, test)
+}
+
+#[test]
+fn a_source_only_deletes_its_own_documents() -> Result<()> {
+    on_one_node(async |cluster| {
+        let (client, [a, b, c, d]) = (cluster.client(), ["a", "b", "c", "d"].map(policy));
+        synced(cluster, "git", &[&a, &b, &c, "kind: settings\nhistory: 1d"]).await?;
+        synced(cluster, "other", &[&d]).await?;
+        client.apply(&c).await?;
+        let copy = client.get("/api/v1/documents/policy/b").await?.text().replace("name: b", "name: copy");
+        client.apply(&copy).await?;
+        let all = "policy/a policy/b policy/c policy/copy policy/d settings/default";
+        let before = has(&client, all).await?;
+
+        for mistaken in [&[][..], &["# nothing"], &[&a.replace("warn", "enforce"), "kind: access\nrule: []"]] {
+            ensure!(!sync(cluster, "git", mistaken).await?.0, "{mistaken:?}");
+        }
+        let empty = tempfile::tempdir()?;
+        ensure!(!command(cluster, &["apply", "-f", path(empty.path())?, "--prune", "--source", "git"]).await?.0);
+        ensure!(has(&client, all).await? == before);
+
+        let said = synced(cluster, "git", &[&a, &policy("e")]).await?;
+        let rest = "policy/a policy/c policy/copy policy/d policy/e";
+        let revisions = has(&client, rest).await?;
+        ensure!(said.contains(&format!("policy/b deleted (revision {})", revisions[4])), "{said}");
+        synced(cluster, "git", &[&a, &policy("e")]).await?;
+        ensure!(has(&client, rest).await? == revisions, "a second run has changed something");
+        synced(cluster, "git", &["[]"]).await?;
+        has(&client, "policy/c policy/copy policy/d").await.map(drop)
+    })
+}
+
+#[test]
+fn the_directory_of_a_config_map_is_one_source_and_is_read_once() -> Result<()> {
+    on_one_node(async |cluster| {
+        let folder = tempfile::tempdir()?;
+        let (data, file) = (folder.path().join("..data"), folder.path().join("a.yaml"));
+        symlink("..data/a.yaml", &file)?;
+        for name in ["a", "b"] {
+            let version = folder.path().join(format!("..2027_{name}"));
+            fs::create_dir(&version)?;
+            fs::write(version.join("a.yaml"), policy(name))?;
+            let _ = fs::remove_file(&data);
+            symlink(&version, &data)?;
+            succeeds(cluster, &["apply", "-f", path(folder.path())?, "--prune"]).await?;
+            has(&cluster.client(), &format!("policy/{name}")).await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_source_undoes_nothing_that_was_done_in_an_emergency() -> Result<()> {
+    on_one_node(async |cluster| {
+        let (client, other) = (cluster.client(), ZEROS.replace('0', "1"));
+        let (done, printed) = flotilla(&["robot", "add", "ci", "--print", "--json"]).await?;
+        let printed: Value = serde_json::from_str(&printed)?;
+        let robot = printed["document"].as_str().context("a document")?;
+        ensure!(done && !robot.contains(printed["token"].as_str().context("a token")?));
+        synced(cluster, "git", &[robot, &block(&[ZEROS])]).await?;
+        client.apply(&block(&[ZEROS, &other])).await?;
+        client.delete("/api/v1/documents/robot/ci").await?.expect(&[200])?;
+
+        let said = synced(cluster, "git", &[robot, &block(&[ZEROS])]).await?;
+        ensure!(said.contains("a revoked token is not restored") && said.contains("stops more"), "{said}");
+        synced(cluster, "git", &["[]"]).await?;
+        has(&client, "block/b").await?;
+        ensure!(client.get("/api/v1/documents/block/b").await?.text().contains(&other));
+        let (done, said) = sync(cluster, "git", &[&block(&[&ZEROS.replace('0', "2")])]).await?;
+        ensure!(!done && said.contains("lacks a part of the block in force"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn teams_change_their_retention_rules_at_once_and_only_within_their_paths() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let (client, teams) = (cluster.client(), ["a", "b", "c", "d", "e", "f"]);
+        for repository in teams.iter().chain(&["other"]).map(|team| format!("{team}/app")) {
+            for tag in ["v1", "v2", "v2"] {
+                client.push(&repository, tag, &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+            }
+        }
+        let delegations = teams.map(|team| json!({"name": team, "path": team}));
+        client.apply(&json!({"kind": "retention", "delegations": delegations}).to_string()).await?;
+        let rules = |team: &str| {
+            let rules = [&format!("{team}/**"), "**"].map(|pattern| json!({"repositories": pattern, "keep_newest": 1}));
+            json!({"kind": "retention", "name": team, "rules": rules}).to_string()
+        };
+        let documents = teams.map(rules);
+        try_join_all(documents.iter().map(|document| client.apply(document))).await?;
+        // Nodes find the tags by the documents, and the images without a tag by the rules that apply has.
+        let covered = async |wanted: &[&str]| {
+            let plan = client.get("/api/v1/retention/plan").await?.expect(&[200])?.json();
+            for list in ["tags", "untagged"] {
+                let found = plan[list].as_array().context(list)?.iter();
+                let found = Vec::from_iter(found.filter_map(|one| one["repository"].as_str()?.strip_suffix("/app")));
+                ensure!(found == wanted, "{list}: {found:?}");
+            }
+            Ok(())
+        };
+        covered(&teams).await?;
+        client.delete("/api/v1/documents/retention/a").await?.expect(&[200])?;
+        covered(&teams[1..]).await?;
+        let said = synced(cluster, "git", &[&documents[0], &rules("other")]).await?;
+        ensure!(said.contains("does not begin with a/") && said.contains("lists it in `delegations`"), "{said}");
+        covered(&teams).await?;
+        client.delete("/api/v1/documents/retention/default").await?.expect(&[200])?;
+        covered(&[]).await
+    })
+}
+
+#[test]
+fn the_example_of_the_chart_applies_without_a_warning() -> Result<()> {
+    let Some([helm]) = tools::find(["helm"])? else { return Ok(()) };
+    let arguments = "template flotilla deploy/chart -f deploy/chart/ci/production.yaml -s templates/documents.yaml";
+    let output = Command::new(helm).args(arguments.split(' ')).current_dir(env!("CARGO_MANIFEST_DIR")).output()?;
+    let rendered = String::from_utf8(output.stdout)?;
+    let text = rendered.lines().find_map(|line| line.strip_prefix("  documents.yaml: "));
+    let text: String =
+        serde_json::from_str(text.with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?)?;
+    on_one_node(async |cluster| {
+        let said = synced(cluster, "helm", &[&text]).await?;
+        ensure!(!said.contains("warning"), "{said}");
+        let asked = "/api/v1/documents/access/payments";
+        ensure!(cluster.client().get(asked).await?.text().contains("group:payments"));
+        Ok(())
+    })
+}
