@@ -10,11 +10,11 @@ use serde_json::json;
 use similar::TextDiff;
 
 use super::api::{self, NoAnswer, Node};
-use super::documents::{show_changes, text_at};
+use super::documents::{show_changes, tell_warnings, text_at};
 use super::output::{Format, complain, say, say_lines};
 use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, retention};
-use crate::api::documents::{DocumentChanges, DocumentResult, DocumentVersions};
+use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions};
 use crate::documents::source::{DocumentSource, is_empty_list, without_source};
 use crate::documents::{Document, files, join, parse_stored, removals};
 use crate::values::text;
@@ -57,7 +57,7 @@ pub(super) struct Apply {
     #[arg(long, value_name = "NAME", requires = "prune")]
     source: Option<String>,
 
-    /// Keep trying for this long while no node answers, or the cluster has no quorum
+    /// Keep trying for this long while no node answers, the cluster has no quorum, or, without --prune, an upgrade is not complete
     #[arg(long, value_name = "DURATION", value_parser = input::duration)]
     wait: Option<Duration>,
 
@@ -89,6 +89,15 @@ impl Apply {
     fn read(&self) -> anyhow::Result<Vec<Document>> {
         if !self.is_piped() {
             let is_none = self.prune && self.file.is_file() && is_empty_list(&text::read(&self.file)?);
+            if self.prune
+                && let Some(ignored) = files::ignored_below(&self.file)?
+            {
+                bail!(
+                    "subdirectories are not read, so --prune might delete the documents in {}: move them up, or out of {}",
+                    ignored.display(),
+                    self.file.display()
+                );
+            }
             return if is_none { Ok(Vec::new()) } else { files::read(&self.file) };
         }
         let text = text::read_stdin()?;
@@ -138,16 +147,21 @@ impl Apply {
         let (mut is_asked, mut changes_retention, mut deciding) = (false, false, Vec::new());
         let body =
             if documents.is_empty() { "[]".to_owned() } else { join(documents.iter().map(|it| it.text.clone())) };
-        if let Some(source) = source {
-            let DocumentChanges { changes, .. } = self.sync(source, &body, revision, true).await?.json().await?;
-            for name in changes.iter().filter(|it| it.result == DocumentResult::Deleted).map(|it| &it.document) {
-                complain(format_args!("{name}: this deletes it, because the source no longer has it"));
-                show_stopped_without(&self.node, name, &[]).await;
-                (is_asked, changes_retention) = (true, changes_retention || name.kind() == "retention");
-            }
+        let planned = match source {
+            Some(source) => self.sync(source, &body, revision, true).await?.json::<DocumentChanges>().await?.changes,
+            None => Vec::new(),
+        };
+        for name in planned.iter().filter(|it| it.result == DocumentResult::Deleted).map(|it| &it.document) {
+            complain(format_args!("{name}: this deletes it, because the source no longer has it"));
+            show_stopped_without(&self.node, name, &[]).await;
+            (is_asked, changes_retention) = (true, changes_retention || name.kind() == "retention");
         }
         for Document { name, text, .. } in documents {
-            let text = &without_source(text);
+            let text = match planned.iter().find(|change| change.document == *name) {
+                Some(ChangedDocument { result: DocumentResult::Skipped, .. }) => continue,
+                Some(ChangedDocument { text: Some(instead), .. }) => &without_source(instead),
+                _ => &without_source(text),
+            };
             let old = match versions.iter().any(|version| version.document == *name) {
                 true => Some(without_source(&text_at(&self.node, name, revision).await?)),
                 false => None,
@@ -163,6 +177,7 @@ impl Apply {
             match confirm::ask("Apply this?", self.is_piped()).await? {
                 Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),
                 None if self.diff => {
+                    planned.iter().for_each(tell_warnings);
                     complain("nothing was changed: add --yes to apply this");
                     return self.format.report(&json!({ "changes": [] }));
                 }

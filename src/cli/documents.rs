@@ -244,20 +244,26 @@ pub(super) async fn show_changes(answer: Response, format: Format) -> anyhow::Re
     tell_changes(&changes)
 }
 
+/// Prints the warnings about a document.
+pub(super) fn tell_warnings(ChangedDocument { document, warnings, .. }: &ChangedDocument) {
+    for warning in warnings {
+        complain(format_args!("warning: {document}: {}", warning.trim_start_matches(&format!("{document}: "))));
+    }
+}
+
 /// Prints changes for people.
 ///
 /// # Errors
 /// A node has not confirmed a block.
 pub(super) fn tell_changes(DocumentChanges { changes, unconfirmed }: &DocumentChanges) -> anyhow::Result<()> {
-    for ChangedDocument { document, revision, result, warnings } in changes {
-        warnings.iter().for_each(|warning| {
-            complain(format_args!("warning: {document}: {}", warning.trim_start_matches(&format!("{document}: "))))
-        });
+    for change @ ChangedDocument { document, revision, result, .. } in changes {
+        tell_warnings(change);
         let result = match result {
             DocumentResult::Created => "created",
             DocumentResult::Changed => "changed",
             DocumentResult::Unchanged => "unchanged",
             DocumentResult::Deleted => "deleted",
+            DocumentResult::Skipped => "skipped",
         };
         say(format_args!("{document} {result} (revision {revision})"));
     }

@@ -38,6 +38,23 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
     Ok(documents)
 }
 
+/// A subdirectory, at any depth, that has documents. Links and hidden directories, such as those of a ConfigMap, do not count.
+pub(crate) fn ignored_below(path: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let has_documents = |file: &PathBuf| {
+        text::read(file).is_ok_and(|text| parse_stored(&text).is_ok_and(|documents| !documents.is_empty()))
+    };
+    for entry in path.read_dir().into_iter().flatten().flatten() {
+        if entry.file_type()?.is_dir() && !entry.file_name().as_encoded_bytes().starts_with(b".") {
+            let folder = entry.path();
+            let found = if list(&folder)?.iter().any(has_documents) { Some(folder) } else { ignored_below(&folder)? };
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+    }
+    Ok(None)
+}
+
 fn list(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let name = || format!("cannot read {}", path.display());
     if !path.metadata().with_context(name)?.is_dir() {

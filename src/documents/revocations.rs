@@ -1,12 +1,14 @@
-//! The document `revocations/default`: whose personal tokens and sessions have been ended.
+//! The document `revocations/default`: whose personal tokens and sessions have been ended, and which robot tokens and passwords
+//! a source cannot bring back.
 //!
-//! Each token contains the time of the last revocation of its user, as the node that made it knew it. It ends when this
+//! Each personal token contains the time of the last revocation of its user, as the node that made it knew it. It ends when this
 //! document has a later one. So the clocks of different nodes are never compared.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::account::is_name;
 use super::issuer::{TOKEN_LIFETIME_MAX, is_username};
@@ -17,6 +19,9 @@ use crate::values::duration;
 /// How long an entry is kept: until all earlier tokens have expired, also by a clock that is late.
 const KEPT: Duration = TOKEN_LIFETIME_MAX.saturating_add(Duration::from_secs(24 * 60 * 60));
 
+/// The most fingerprints that are kept. They take a third of a document.
+const DECLARED_MAX: usize = 4000;
+
 /// The users whose personal tokens and sessions have been ended. `flotilla user revoke` writes this document.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -25,6 +30,10 @@ pub(super) struct RevokedUsers {
     kind: String,
     /// The users who were revoked in the last 31 days.
     users: Vec<Revoked>,
+    /// Fingerprints of the last 4,000 tokens and passwords that the chart or `apply --prune` has declared. These two never
+    /// apply one of them again once it has been replaced or deleted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    declared: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -37,10 +46,15 @@ struct Revoked {
     time: String,
 }
 
-/// When each user was last revoked, in milliseconds since the Unix epoch. Names are without `user:`, and in lower case,
-/// because nobody remembers how an issuer spells an address.
+/// The content of the document.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Revocations(BTreeMap<String, u64>);
+pub(crate) struct Revocations {
+    /// When each user was last revoked, in milliseconds since the Unix epoch. Names are without `user:`, and in lower case,
+    /// because nobody remembers how an issuer spells an address.
+    users: BTreeMap<String, u64>,
+    /// Oldest first. The history of an account is no substitute: it is short, and no backup has it.
+    declared: Vec<String>,
+}
 
 impl Revocations {
     /// Parses the document.
@@ -48,7 +62,7 @@ impl Revocations {
     /// # Errors
     /// It is invalid. The message contains the field.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
-        let RevokedUsers { users, .. } = yaml(text)?;
+        let RevokedUsers { users, declared, .. } = yaml(text)?;
         let mut revoked = BTreeMap::new();
         for (number, Revoked { name, time }) in users.into_iter().enumerate() {
             if !is_user(&name) {
@@ -59,13 +73,13 @@ impl Revocations {
             let last_ms: &mut u64 = revoked.entry(name.to_lowercase()).or_default();
             *last_ms = (*last_ms).max(time.as_millis() as u64);
         }
-        Ok(Self(revoked))
+        Ok(Self { users: revoked, declared })
     }
 
     /// When a client such as `user:corp/alice` was last revoked; 0 if never.
     pub(crate) fn last_ms(&self, client: &str) -> u64 {
-        let name = client.strip_prefix("user:").filter(|_| !self.0.is_empty());
-        name.and_then(|name| self.0.get(&name.to_lowercase())).copied().unwrap_or_default()
+        let name = client.strip_prefix("user:").filter(|_| !self.users.is_empty());
+        name.and_then(|name| self.users.get(&name.to_lowercase())).copied().unwrap_or_default()
     }
 
     /// The text of the document with one more revocation, and without those that no longer matter.
@@ -73,11 +87,11 @@ impl Revocations {
     /// # Errors
     /// It cannot be written as YAML.
     pub(crate) fn text_with(&self, name: &str, now_ms: u64) -> anyhow::Result<String> {
-        let mut revoked = self.0.clone();
+        let mut revoked = self.users.clone();
         let last_ms = revoked.entry(name.to_lowercase()).or_default();
         *last_ms = now_ms.max(last_ms.saturating_add(1));
         revoked.retain(|_, time_ms| matters(*time_ms, now_ms));
-        Self(revoked).text()
+        Self { users: revoked, declared: self.declared.clone() }.text()
     }
 
     /// The text of this document with those revocations of the one in force that it lacks; `None` if it has all that still matter.
@@ -86,17 +100,48 @@ impl Revocations {
     /// It cannot be written as YAML.
     pub(crate) fn text_keeping(mut self, in_force: &Self, now_ms: u64) -> anyhow::Result<Option<String>> {
         let before = self.clone();
-        for (name, time_ms) in in_force.0.iter().filter(|(_, time_ms)| matters(**time_ms, now_ms)) {
-            let last_ms = self.0.entry(name.clone()).or_default();
+        for (name, time_ms) in in_force.users.iter().filter(|(_, time_ms)| matters(**time_ms, now_ms)) {
+            let last_ms = self.users.entry(name.clone()).or_default();
             *last_ms = (*last_ms).max(*time_ms);
         }
+        self.add_declared(&in_force.declared);
         (self != before).then(|| self.text()).transpose()
     }
 
-    fn text(self) -> anyhow::Result<String> {
-        let users = self.0.into_iter().map(|(name, time_ms)| Revoked { name, time: rfc3339(time_ms) }).collect();
-        Ok(serde_saphyr::to_string(&RevokedUsers { kind: "revocations".to_owned(), users })?)
+    /// Whether a source has ever declared the credential with this [`fingerprint`].
+    pub(super) fn was_declared(&self, fingerprint: &String) -> bool {
+        self.declared.contains(fingerprint)
     }
+
+    /// The text of the document with these fingerprints; `None` if it has them all.
+    ///
+    /// # Errors
+    /// It cannot be written as YAML.
+    pub(super) fn text_declaring(mut self, fingerprints: &[String]) -> anyhow::Result<Option<String>> {
+        self.add_declared(fingerprints).then(|| self.text()).transpose()
+    }
+
+    /// Returns whether any is new. Then all of them count as the newest.
+    fn add_declared(&mut self, fingerprints: &[String]) -> bool {
+        let added = BTreeSet::from_iter(fingerprints);
+        if added.is_subset(&self.declared.iter().collect()) {
+            return false;
+        }
+        self.declared.retain(|known| !added.contains(known));
+        self.declared.extend_from_slice(fingerprints);
+        self.declared.drain(..self.declared.len().saturating_sub(DECLARED_MAX));
+        true
+    }
+
+    fn text(self) -> anyhow::Result<String> {
+        let users = self.users.into_iter().map(|(name, time_ms)| Revoked { name, time: rfc3339(time_ms) }).collect();
+        Ok(serde_saphyr::to_string(&RevokedUsers { kind: "revocations".to_owned(), users, declared: self.declared })?)
+    }
+}
+
+/// Stands for the hash of an account's token or password. People who may not read accounts can read this document.
+pub(super) fn fingerprint(account: &str, hash: &[u8]) -> String {
+    hex::encode(&Sha256::new().chain_update(account).chain_update([0]).chain_update(hash).finalize()[..8])
 }
 
 fn matters(revoked_ms: u64, now_ms: u64) -> bool {
@@ -135,6 +180,19 @@ mod tests {
         let after = |time: Duration| with(&first, "bob", NOW_MS + time.as_millis() as u64).last_ms("user:alice");
         assert_eq!(after(TOKEN_LIFETIME_MAX + Duration::from_secs(3600)), NOW_MS);
         assert_eq!(after(KEPT + Duration::from_secs(1)), 0);
+    }
+
+    #[test]
+    fn the_newest_fingerprints_outlast_revocations_and_an_older_version() {
+        let all = Vec::from_iter((0..=DECLARED_MAX).map(|number| format!("{number:016}")));
+        let declaring = |before: Revocations, fingerprints: &[String]| {
+            Revocations::parse(&before.text_declaring(fingerprints).unwrap().unwrap()).unwrap()
+        };
+        let full = with(&declaring(Revocations::default(), &all[..DECLARED_MAX]), "alice", NOW_MS);
+        assert_eq!(full.clone().text_declaring(&all[..2]).unwrap(), None);
+        let next = declaring(full, &[all[0].clone(), all[DECLARED_MAX].clone()]);
+        let merged = Revocations::parse(&Revocations::default().text_keeping(&next, NOW_MS).unwrap().unwrap()).unwrap();
+        assert_eq!(Vec::from_iter(all.iter().filter(|one| !merged.was_declared(one))), [&all[1]]);
     }
 
     #[test]

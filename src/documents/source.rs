@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use flotilla_raft::{DocumentName, Registry};
 use flotilla_storage::StorageError;
 
-use super::account::{Robot, User};
+use super::account::{Robot, RobotToken, User, is_account};
 use super::block::Block;
+use super::revocations::{Revocations, fingerprint};
 use super::{DOCUMENT_MAX, Document, InvalidDocument};
 
 /// The longest name of a source, in bytes.
@@ -27,8 +28,17 @@ pub(crate) struct DocumentSource(String);
 pub(crate) struct SyncPlan {
     pub(crate) put: Vec<Document>,
     pub(crate) deleted: Vec<DocumentName>,
-    /// The documents that are not applied as they are declared, with the reason.
-    pub(crate) warnings: Vec<(DocumentName, String)>,
+    pub(crate) warnings: Vec<SyncWarning>,
+    /// The document that remembers the declared tokens and passwords, if some are new.
+    pub(crate) revocations: Option<Document>,
+}
+
+/// Something unexpected about a declared document.
+pub(crate) struct SyncWarning {
+    pub(crate) document: DocumentName,
+    pub(crate) reason: String,
+    /// The text that is stored instead of the declared one.
+    pub(crate) text: Option<String>,
 }
 
 /// Why there is no plan.
@@ -46,6 +56,12 @@ impl From<InvalidDocument> for SyncError {
     }
 }
 
+impl From<anyhow::Error> for SyncError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
 /// The text to store instead of a declared one, or `None` to leave the document as it is, and the reason.
 type Override = (Option<String>, &'static str);
 
@@ -57,11 +73,6 @@ impl DocumentSource {
         is_valid.then(|| Self(name.to_owned())).ok_or_else(|| format!("a source is one line of 1 to {NAME_MAX} bytes"))
     }
 
-    /// With the name of the document, so that a copy under another name does not belong to the source.
-    fn comment(&self, name: &DocumentName) -> String {
-        format!("{MARK}{name} is {}", self.0)
-    }
-
     /// Compares the declared documents with those in force. Blocks.
     ///
     /// # Errors
@@ -69,30 +80,57 @@ impl DocumentSource {
     pub(crate) fn plan(&self, registry: &Registry, declared: Vec<Document>) -> Result<SyncPlan, SyncError> {
         let mut plan = SyncPlan::default();
         let names = BTreeSet::from_iter(declared.iter().map(|document| &document.name));
-        for name in registry.document_names()? {
-            let is_own = |text: &str| text.lines().any(|line| line == self.comment(&name));
-            let may_go = !names.contains(&name) && !matches!(name.kind(), "block" | "revocations");
-            if may_go
-                && registry.document_version(&name, None)?.and_then(|(_, it)| it.text).is_some_and(|it| is_own(&it))
-            {
+        for name in registry.document_names()?.into_iter().filter(|name| !names.contains(name) && has_source(name)) {
+            if source_of(registry, &name)?.as_ref() == Some(&self.0) {
                 plan.deleted.push(name);
             }
         }
+        let known = match text_in_force(registry, &"revocations".parse().expect("a valid name"))? {
+            Some(text) if names.iter().copied().any(is_account) => Revocations::parse(&text)?,
+            _ => Revocations::default(),
+        };
+        let credentials = Vec::from_iter(declared.iter().flat_map(|it| fingerprints(it.name.kind(), &it.text)));
         for mut document in declared {
             let name = document.name.clone();
-            if let Some((text, reason)) = overridden(registry, &document)? {
-                plan.warnings.push((name.clone(), reason.to_owned()));
+            let mut warn = |reason, text| plan.warnings.push(SyncWarning { document: name.clone(), reason, text });
+            if let Some((text, reason)) = overridden(registry, &document, &known)? {
+                warn(reason.to_owned(), text.clone());
                 let Some(text) = text else { continue };
                 document = Document::parse(1, &text)?;
             }
-            document.text = format!("{}{}\n", without_source(&document.text), self.comment(&name));
+            if let Some(other) = source_of(registry, &name)?.filter(|other| *other != self.0) {
+                warn(format!("it came from the source {other} before: declare it in only one of them"), None);
+            }
+            if has_source(&name) {
+                document.text = format!("{}{}{}\n", without_source(&document.text), comment(&name), self.0);
+            }
             if document.text.len() > DOCUMENT_MAX {
                 return Err(SyncError::Refused(format!("{name} has no room for the name of its source: shorten it")));
             }
             plan.put.push(document);
         }
+        plan.revocations = known.text_declaring(&credentials)?.map(|text| Document::parse(1, &text)).transpose()?;
         Ok(plan)
     }
+}
+
+/// Whether a document can belong to a source, and be deleted with it.
+fn has_source(name: &DocumentName) -> bool {
+    !matches!(name.kind(), "block" | "revocations")
+}
+
+/// What precedes the source. It has the name of the document, so that a copy under another name belongs to no source.
+fn comment(name: &DocumentName) -> String {
+    format!("{MARK}{name} is ")
+}
+
+fn source_of(registry: &Registry, name: &DocumentName) -> Result<Option<String>, StorageError> {
+    let (text, comment) = (text_in_force(registry, name)?.unwrap_or_default(), comment(name));
+    Ok(text.lines().find_map(|line| line.strip_prefix(&comment)).map(str::to_owned))
+}
+
+fn text_in_force(registry: &Registry, name: &DocumentName) -> Result<Option<String>, StorageError> {
+    Ok(registry.document_version(name, None)?.and_then(|(_, version)| version.text))
 }
 
 /// The text of a document without the comment that names its source.
@@ -106,27 +144,52 @@ pub(crate) fn is_empty_list(text: &str) -> bool {
 }
 
 /// What was done in an emergency must outlast a source that does not know about it yet.
-fn overridden(registry: &Registry, document: &Document) -> Result<Option<Override>, SyncError> {
-    let versions = || {
-        let (mut texts, mut before) = (Vec::new(), None);
-        while let Some((revision, version)) = registry.document_version(&document.name, before)? {
-            before = Some(revision);
-            texts.push(version.text);
-        }
-        Ok::<_, StorageError>(texts)
-    };
-    match document.name.kind() {
-        "revocations" => {
+fn overridden(registry: &Registry, document: &Document, known: &Revocations) -> Result<Option<Override>, SyncError> {
+    let Document { name, text, .. } = document;
+    match (name.kind(), text_in_force(registry, name)?) {
+        ("revocations", _) => {
             Err(SyncError::Refused("remove the document revocations: `flotilla user revoke` keeps it".into()))
         }
-        "block" => match registry.document_version(&document.name, None)?.and_then(|(_, version)| version.text) {
-            Some(text) => of_block(&Block::parse(&document.text)?, &Block::parse(&text)?),
-            None => Ok(None),
-        },
-        "robot" => of_robot(&document.text, &versions()?),
-        "user" => of_user(&document.text, &versions()?),
+        ("block", Some(current)) => of_block(&Block::parse(text)?, &Block::parse(&current)?),
+        ("robot", current) => of_robot(text, current.as_deref(), &revoked(registry, document, known)?),
+        ("user", current) if !revoked(registry, document, known)?.is_empty() => {
+            let current = current.map(|current| User::parse(&current)).transpose()?;
+            let text = current.map(|current| User::with_password(text, current.password)).transpose()?;
+            Ok(Some((text, "a former password is not restored")))
+        }
         _ => Ok(None),
     }
+}
+
+/// The fingerprints of the declared tokens or passwords that an account once had, and no longer has.
+fn revoked(registry: &Registry, declared: &Document, known: &Revocations) -> Result<Vec<String>, StorageError> {
+    let Document { name, text, .. } = declared;
+    let of = |text: Option<String>| fingerprints(name.kind(), &text.unwrap_or_default());
+    let (mut found, valid) = (fingerprints(name.kind(), text), of(text_in_force(registry, name)?));
+    found.retain(|fingerprint| !valid.contains(fingerprint));
+    let (mut former, mut before) = (Vec::new(), None);
+    while !found.is_empty()
+        && let Some((revision, version)) = registry.document_version(name, before)?
+    {
+        before = Some(revision);
+        former.extend(of(version.text));
+    }
+    found.retain(|fingerprint| known.was_declared(fingerprint) || former.contains(fingerprint));
+    Ok(found)
+}
+
+/// Those of the tokens or the password in a document.
+fn fingerprints(kind: &str, text: &str) -> Vec<String> {
+    let found = match kind {
+        "robot" => Robot::parse(text).map(|it| it.tokens.iter().map(|token| of_token(&it.name, token)).collect()),
+        "user" => User::parse(text).map(|user| vec![fingerprint(&user.name, user.password.as_bytes())]),
+        _ => Ok(Vec::new()),
+    };
+    found.unwrap_or_default()
+}
+
+fn of_token(robot: &str, token: &RobotToken) -> String {
+    fingerprint(robot, &token.hash().unwrap_or_default())
 }
 
 fn of_block(declared: &Block, current: &Block) -> Result<Option<Override>, SyncError> {
@@ -142,68 +205,45 @@ fn of_block(declared: &Block, current: &Block) -> Result<Option<Override>, SyncE
     }
 }
 
-/// `versions` begin with the newest, and are `None` for a deletion.
-fn of_robot(text: &str, versions: &[Option<String>]) -> Result<Option<Override>, SyncError> {
-    let tokens =
-        |text: &Option<String>| text.as_ref().and_then(|text| Robot::parse(text).ok()).map(|robot| robot.tokens);
-    let current = versions.first().and_then(tokens);
-    let former = BTreeSet::from_iter(versions.iter().filter_map(tokens).flatten().map(|token| token.hash()));
-    let mut robot = Robot::parse(text)?;
-    let count = robot.tokens.len();
-    robot.tokens.retain(|token| {
-        !former.contains(&token.hash()) || current.iter().flatten().any(|valid| valid.hash() == token.hash())
-    });
-    if robot.tokens.len() == count {
+fn of_robot(text: &str, current: Option<&str>, revoked: &[String]) -> Result<Option<Override>, SyncError> {
+    if revoked.is_empty() {
         return Ok(None);
     }
     let reason = "a revoked token is not restored: declare a new one with `flotilla robot add --print`";
+    let mut robot = Robot::parse(text)?;
+    robot.tokens.retain(|token| !revoked.contains(&of_token(&robot.name, token)));
     if robot.tokens.is_empty() {
         let Some(current) = current else { return Ok(Some((None, reason))) };
-        robot.tokens = current;
+        robot.tokens = Robot::parse(current)?.tokens;
     }
-    let text = serde_saphyr::to_string(&robot).map_err(|error| SyncError::Refused(error.to_string()))?;
-    Ok(Some((Some(text), reason)))
-}
-
-fn of_user(text: &str, versions: &[Option<String>]) -> Result<Option<Override>, SyncError> {
-    let password =
-        |text: &Option<String>| text.as_ref().and_then(|text| User::parse(text).ok()).map(|user| user.password);
-    let (declared, current) = (User::parse(text)?.password, versions.first().and_then(password));
-    if current.as_ref() == Some(&declared) || !versions.iter().filter_map(password).any(|former| former == declared) {
-        return Ok(None);
-    }
-    let text = current.map(|current| User::with_password(text, current)).transpose();
-    let text = text.map_err(|error| SyncError::Refused(error.to_string()))?;
-    Ok(Some((text, "a former password is not restored")))
+    Ok(Some((Some(serde_saphyr::to_string(&robot).map_err(anyhow::Error::from)?), reason)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn robot(tokens: &str) -> Option<String> {
+    fn robot(tokens: &str) -> String {
         let tokens =
             Vec::from_iter(tokens.chars().map(|digit| format!("{{sha256: '{}'}}", digit.to_string().repeat(64))));
-        Some(format!("{{kind: robot, name: ci, tokens: [{}]}}", tokens.join(", ")))
+        format!("{{kind: robot, name: ci, tokens: [{}]}}", tokens.join(", "))
     }
 
     #[test]
-    fn a_token_that_was_removed_never_returns() {
-        for (declared, versions, wanted) in [
-            ("a", vec![], Some("a")),
-            ("b", vec![robot("a")], Some("b")),
-            ("a", vec![robot("ab"), robot("a")], Some("a")),
-            ("a", vec![robot("bc"), robot("ab"), robot("a")], Some("bc")),
-            ("A", vec![robot("b"), robot("a")], Some("b")),
-            ("ad", vec![robot("b"), robot("a")], Some("d")),
-            ("a", vec![None, robot("a")], None),
-            ("b", vec![None, robot("a")], Some("b")),
+    fn a_robot_keeps_its_tokens_if_all_declared_ones_are_revoked() {
+        for (declared, current, revoked, wanted) in [
+            ("b", Some("a"), "", Some("b")),
+            ("a", Some("bc"), "a", Some("bc")),
+            ("A", Some("b"), "a", Some("b")),
+            ("ad", Some("b"), "a", Some("d")),
+            ("a", None, "a", None),
         ] {
-            let text = robot(declared).unwrap();
-            let stored = of_robot(&text, &versions).unwrap().map_or(Some(text), |(text, _)| text);
+            let (text, current, revoked) =
+                (robot(declared), current.map(robot), fingerprints("robot", &robot(revoked)));
+            let stored = of_robot(&text, current.as_deref(), &revoked).unwrap().map_or(Some(text), |(text, _)| text);
             let digits =
                 |text: String| String::from_iter(Robot::parse(&text).unwrap().tokens.iter().map(|it| &it.sha256[..1]));
-            assert_eq!(stored.map(digits).as_deref(), wanted, "{declared} {versions:?}");
+            assert_eq!(stored.map(digits).as_deref(), wanted, "{declared} {current:?}");
         }
     }
 

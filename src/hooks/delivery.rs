@@ -3,11 +3,12 @@
 //! An event is only sent once all earlier ones were accepted, and the cursor never passes one that was not. So the first
 //! arrivals are in order, even while a former leader is still sending.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::{Command, Cursor, DocumentName, Gap, Place, Stall, WholeState as _};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::Hooks;
@@ -16,13 +17,14 @@ use super::formats::Notification;
 use super::sender::{Sender, Undelivered};
 use crate::blocking::blocking;
 use crate::documents::hook::Hook;
+use crate::timestamp::duration;
 
 /// The pauses after failures double from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The longest pause that a receiver can ask for.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60 * 60);
+/// The longest pause that a receiver can ask for. It may be repaired long before it said.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// How soon the cursor is stored after a delivery. The next leader repeats what was sent since.
 const SAVED_WITHIN: Duration = Duration::from_secs(1);
@@ -117,7 +119,12 @@ impl Delivery {
         let origin = self.hooks.origin(&self.hook).await?;
         while let Some(event) = events.next() {
             let notification = Notification::new(self.hook.format, event, origin.id(event.place), &origin.registry);
-            if let Err(undelivered) = sender.send(&notification).await {
+            let mut sending = pin!(sender.send(&notification));
+            let (sent, is_slow) = match timeout(SAVED_WITHIN, &mut sending).await {
+                Ok(sent) => (sent, false),
+                Err(_) => (tokio::join!(sending, self.report_waiting(event)).0, true),
+            };
+            if let Err(undelivered) = sent {
                 self.stall(event, undelivered);
                 return Ok(false);
             }
@@ -129,12 +136,20 @@ impl Delivery {
             self.cursor.waiting_since_ms = next.map(|next| next.time.as_millis() as u64);
             self.save_within(SAVED_WITHIN);
             // With a slow receiver, the batch may take long, and somebody may skip the rest.
-            if self.save_if_due().await && events.peek().is_some() {
+            if (self.save_if_due().await || is_slow) && events.peek().is_some() {
                 return Ok(false);
             }
         }
         self.pass(pending);
         Ok(true)
+    }
+
+    /// Shows the lag while the receiver has not answered yet.
+    async fn report_waiting(&mut self, event: &HookEvent) {
+        if self.cursor.waiting_since_ms.replace(event.time.as_millis() as u64).is_none() {
+            self.save_within(Duration::ZERO);
+        }
+        self.save_if_due().await;
     }
 
     /// Moves to the end of a batch that has no more events.
@@ -152,6 +167,12 @@ impl Delivery {
     }
 
     fn stall(&mut self, event: &HookEvent, Undelivered { reason, retry_after }: Undelivered) {
+        let asked = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+        let reason = if asked > PAUSE_MAX {
+            format!("{reason} (retried after {} because of Retry-After)", duration(asked))
+        } else {
+            reason
+        };
         let before = self.cursor.stall.take();
         match &before {
             Some(before) if before.place == event.place && before.reason == reason => {}
@@ -164,7 +185,7 @@ impl Delivery {
         let since_ms = before.map_or(self.hooks.consensus.now_ms(), |before| before.since_ms);
         self.cursor.stall = Some(Stall { place: event.place, since_ms, reason });
         self.cursor.waiting_since_ms = Some(event.time.as_millis() as u64);
-        self.retry_at = Instant::now() + self.pause.max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
+        self.retry_at = Instant::now() + self.pause.max(asked);
         self.pause = PAUSE_MAX.min(2 * self.pause);
     }
 

@@ -1,5 +1,6 @@
 //! Reads the events that a hook has not sent yet.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use flotilla_raft::{Change, Changed, Cursor, DocumentName, DocumentVersion, Place, Registry, RepositoryName, Tag};
@@ -8,6 +9,7 @@ use flotilla_storage::{Digest, StorageError};
 use crate::documents::block::Block;
 use crate::documents::hook::{EventType, Hook};
 use crate::documents::in_force::InForce;
+use crate::documents::settings::Settings;
 use crate::feed::BATCH_MAX;
 
 /// Something that a hook reports.
@@ -30,6 +32,51 @@ pub(super) enum About {
     Block { name: String, block: Option<Box<Block>> },
 }
 
+impl HookEvent {
+    /// Whether a hook wants it. Without settings, no repository belongs to the cache.
+    fn passes(&self, hook: &Hook, settings: Option<&Settings>) -> bool {
+        let is_covered = match &self.about {
+            About::Tag { repository, tag, .. } => {
+                let mut upstreams = settings.iter().flat_map(|settings| settings.upstreams.iter());
+                hook.covers(repository, tag)
+                    && (hook.includes_cache || !upstreams.any(|upstream| upstream.remote(repository).is_some()))
+            }
+            About::Block { .. } => true,
+        };
+        is_covered && hook.events.contains(&self.kind)
+    }
+}
+
+/// The earlier versions of a document, with the revisions at which each was in force. `None` stands for one that is deleted,
+/// unreadable or forgotten.
+struct Superseded<T>(Vec<(Range<u64>, Option<T>)>);
+
+impl<T> Superseded<T> {
+    fn read(
+        registry: &Registry,
+        name: &DocumentName,
+        revisions: &Range<u64>,
+        parse: fn(&str) -> Option<T>,
+    ) -> Result<Self, StorageError> {
+        let mut versions = Vec::new();
+        let mut until = registry.document_version(name, None)?.map_or(0, |(began, _)| began);
+        while until > revisions.start {
+            let version = registry.document_version(name, Some(until))?;
+            let (began, text) = version.map_or((0, None), |(began, version)| (began, version.text));
+            if began < revisions.end {
+                versions.push((began..until, text.as_deref().and_then(parse)));
+            }
+            until = began;
+        }
+        Ok(Self(versions))
+    }
+
+    /// `None` if the current version was in force already.
+    fn at(&self, revision: u64) -> Option<Option<&T>> {
+        self.0.iter().find(|(revisions, _)| revisions.contains(&revision)).map(|(_, content)| content.as_ref())
+    }
+}
+
 /// The next events of a hook.
 pub(super) struct Pending {
     /// The stored cursor; `None` if the hook has been deleted.
@@ -48,7 +95,7 @@ pub(super) struct Pending {
 /// The events after a place, or after the stored cursor if that is further. `applied` must have been applied. Blocks.
 ///
 /// # Errors
-/// Damaged data, or settings that this release cannot read.
+/// Damaged data.
 pub(super) fn pending(
     registry: &Registry,
     documents: &InForce,
@@ -63,17 +110,29 @@ pub(super) fn pending(
     let last = changes.last().map(|(place, _)| *place).filter(|_| changes.len() == BATCH_MAX);
     let end = last.unwrap_or(Place::after(applied)).max(after);
     let has_blocks = Place::after(registry.kind_revision("block")?) > after;
-    let (has_changes, upstreams) = (has_blocks || !changes.is_empty(), documents.upstreams());
+    let has_changes = has_blocks || !changes.is_empty();
     let mut events = if has_blocks { of_blocks(registry, after, end)? } else { Vec::new() };
     for (place, Change { what, repository, tag, digest, previous, actor, time_ms }) in changes {
-        let Some(tag) = tag.filter(|tag| hook.covers(&repository, tag)) else { continue };
-        if hook.includes_cache || upstreams.of(registry, &repository)?.is_none() {
-            let kind = if what == Changed::TagPut { EventType::TagPut } else { EventType::TagDelete };
-            let about = About::Tag { repository, tag, digest, previous };
-            events.push(HookEvent { place, kind, about, actor, time: Duration::from_millis(time_ms) });
-        }
+        let Some(tag) = tag else { continue };
+        let kind = if what == Changed::TagPut { EventType::TagPut } else { EventType::TagDelete };
+        let about = About::Tag { repository, tag, digest, previous };
+        events.push(HookEvent { place, kind, about, actor, time: Duration::from_millis(time_ms) });
     }
-    events.retain(|event| hook.events.contains(&event.kind));
+    events.retain(|event| event.passes(hook, None));
+    if !events.is_empty() {
+        // What an event is follows from the documents of its time. Otherwise, a new upstream would drop a push that is waiting,
+        // and a wider filter would send whatever lies behind the stored cursor.
+        let revisions = after.revision..end.revision + 1;
+        let hooks = Superseded::read(registry, name, &revisions, |text| Hook::parse(text).ok())?;
+        let settings = "settings".parse().expect("a valid name");
+        let settings = Superseded::read(registry, &settings, &revisions, |text| Settings::parse(text).ok())?;
+        let current = documents.settings(registry).ok();
+        events.retain(|event| {
+            let then = settings.at(event.place.revision).unwrap_or(current.as_deref());
+            event.passes(hook, then)
+                && hooks.at(event.place.revision).flatten().is_none_or(|hook| event.passes(hook, then))
+        });
+    }
     events.sort_by_key(|event| event.place);
     // Read last, because changes may have been forgotten in the meantime.
     let floor = registry.changes_floor()?;

@@ -1,5 +1,6 @@
 //! Documents that are declared in a source, and rules that are split among teams.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -70,6 +71,12 @@ fn a_source_only_deletes_its_own_documents() -> Result<()> {
         }
         let empty = tempfile::tempdir()?;
         ensure!(!command(cluster, &["apply", "-f", path(empty.path())?, "--prune", "--source", "git"]).await?.0);
+        fs::create_dir_all(empty.path().join("teams/b"))?;
+        fs::write(empty.path().join("a.yaml"), &a)?;
+        fs::write(empty.path().join("teams/b/b.yaml"), &b)?;
+        let (done, said) =
+            command(cluster, &["apply", "-f", path(empty.path())?, "--prune", "--source", "git"]).await?;
+        ensure!(!done && said.contains("teams/b"), "{said}");
         ensure!(has(&client, all).await? == before);
 
         let said = synced(cluster, "git", &[&a, &policy("e")]).await?;
@@ -79,7 +86,10 @@ fn a_source_only_deletes_its_own_documents() -> Result<()> {
         synced(cluster, "git", &[&a, &policy("e")]).await?;
         ensure!(has(&client, rest).await? == revisions, "a second run has changed something");
         synced(cluster, "git", &["[]"]).await?;
-        has(&client, "policy/c policy/copy policy/d").await.map(drop)
+        has(&client, "policy/c policy/copy policy/d").await?;
+        let said = synced(cluster, "git", &[&d]).await?;
+        ensure!(said.contains("it came from the source other before"), "{said}");
+        Ok(())
     })
 }
 
@@ -116,13 +126,60 @@ fn a_source_undoes_nothing_that_was_done_in_an_emergency() -> Result<()> {
 
         let said = synced(cluster, "git", &[robot, &block(&[ZEROS])]).await?;
         ensure!(said.contains("a revoked token is not restored") && said.contains("stops more"), "{said}");
+        ensure!(said.contains("robot/ci skipped"), "{said}");
+        let file = cluster.folder().join("declared.yaml");
+        let said = succeeds(cluster, &["apply", "-f", path(&file)?, "--prune", "--source", "git", "--diff"]).await?;
+        ensure!(!said.contains("@@") && !said.contains("this removes"), "{said}");
         synced(cluster, "git", &["[]"]).await?;
-        has(&client, "block/b").await?;
+        has(&client, "block/b revocations/default").await?;
         ensure!(client.get("/api/v1/documents/block/b").await?.text().contains(&other));
         let (done, said) = sync(cluster, "git", &[&block(&[&ZEROS.replace('0', "2")])]).await?;
         ensure!(!done && said.contains("lacks a part of the block in force"), "{said}");
         Ok(())
     })
+}
+
+#[test]
+fn former_tokens_and_passwords_do_not_return_after_a_restore() -> Result<()> {
+    let robot = |digit: &str| format!("{{kind: robot, name: ci, tokens: [{{sha256: '{}'}}]}}", digit.repeat(64));
+    let user = |letter: &str| {
+        format!("{{kind: user, name: ann, password: '$2y$05${}.{}.'}}", letter.repeat(21), letter.repeat(30))
+    };
+    on_one_node(async |cluster| {
+        let (declared, backup) = ([robot("a"), user("a")].join("\n---\n"), cluster.folder().join("backup"));
+        synced(cluster, "git", &[&declared]).await?;
+        cluster.client().apply(&[robot("b"), user("b")].join("\n---\n")).await?;
+        succeeds(cluster, &["export", path(&backup)?]).await?;
+
+        let restored = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
+        succeeds(&restored, &["import", "--everything", path(&backup)?]).await?;
+        let said = synced(&restored, "git", &[&declared]).await?;
+        for account in ["robot/ci", "user/ann"] {
+            let text = restored.client().get(&format!("/api/v1/documents/{account}")).await?.text();
+            ensure!(text.contains("bbbbbbbb") && said.contains(&format!("warning: {account}")), "{text}{said}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_chart_knows_every_field_that_takes_no_text() -> Result<()> {
+    fn collect<'a>(name: &'a str, schema: &'a Value, found: &mut BTreeSet<&'a str>) {
+        if ["integer", "number", "boolean"]
+            .iter()
+            .any(|kind| schema["type"].to_string().contains(kind) && !schema["type"].is_object())
+        {
+            found.insert(name);
+        }
+        schema.as_object().into_iter().flatten().for_each(|(name, inner)| collect(name, inner, found));
+        schema.as_array().into_iter().flatten().for_each(|inner| collect(name, inner, found));
+    }
+    let (schema, mut found) =
+        (serde_json::from_str(include_str!("../../docs/schemas/document.json"))?, BTreeSet::new());
+    collect("", &schema, &mut found);
+    let list = format!("list {} -}}}}", Vec::from_iter(found.iter().map(|name| format!("{name:?}"))).join(" "));
+    ensure!(include_str!("../../deploy/chart/templates/documents.yaml").contains(&list), "the template needs: {list}");
+    Ok(())
 }
 
 #[test]

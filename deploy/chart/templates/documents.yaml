@@ -1,3 +1,20 @@
+{{- /* Helm has read 1.10 as 1.1, 010 as 8 and no as false, so only fields that take no text may have such values. */ -}}
+{{- define "flotilla.checkTexts" -}}
+{{- $place := index . 0 -}}
+{{- $value := index . 1 -}}
+{{- $others := list "cache" "digest" "exists" "immutable_tag" "keep_newest" "limit" "replace_lost_nodes" "replicas" "signatures" "unresolved" -}}
+{{- if kindIs "map" $value -}}
+{{- range $key, $inner := $value -}}
+{{- if or (kindIs "map" $inner) (kindIs "slice" $inner) (not (has $key $others)) -}}
+{{- include "flotilla.checkTexts" (list (printf "%s.%s" $place $key) $inner) -}}
+{{- end -}}
+{{- end -}}
+{{- else if kindIs "slice" $value -}}
+{{- range $number, $inner := $value }}{{ include "flotilla.checkTexts" (list (printf "%s[%d]" $place $number) $inner) }}{{ end -}}
+{{- else if not (or (kindIs "string" $value) (kindIs "invalid" $value)) -}}
+{{- fail (printf "%s: Helm reads this value as %v. Put it in quotes, or check the name of the field" $place $value) -}}
+{{- end -}}
+{{- end -}}
 {{- if not (kindIs "invalid" .Values.documents) -}}
 {{- $name := include "flotilla.name" . -}}
 {{- /* With --reuse-values, an upgrade has no defaults for new values. */ -}}
@@ -6,6 +23,7 @@
 {{- if and (include "flotilla.certificate" .) (not $job.url) }}{{ fail "documentsJob: set url to one that the certificate is valid for" }}{{ end -}}
 {{- $text := .Values.documents -}}
 {{- if kindIs "slice" $text -}}
+{{- include "flotilla.checkTexts" (list "documents" $text) -}}
 {{- $texts := list -}}
 {{- range $text }}{{ $texts = append $texts (toYaml .) }}{{ end -}}
 {{- $text = join "\n---\n" $texts | default "[]" -}}

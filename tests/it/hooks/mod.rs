@@ -191,6 +191,35 @@ fn each_hook_gets_what_it_asks_for_from_its_creation_on() -> Result<()> {
 }
 
 #[test]
+fn later_documents_neither_drop_nor_add_events() -> Result<()> {
+    let receiver = Receiver::start()?;
+    with_secrets(1, &[], async |cluster| {
+        let (client, silent) = (cluster.client(), TcpListener::bind("127.0.0.1:0").await?);
+        receiver.answer("down", 503);
+        let slow = format!("{{kind: hook, name: slow, url: 'http://{}'}}", silent.local_addr()?);
+        client
+            .apply(&[receiver.hook("down", ""), receiver.hook("wider", "repositories: [other]"), slow].concat())
+            .await?;
+        push(&client, "hub/app", "v1").await?;
+        push(&client, "app", "v1").await?;
+        let slow = until(SOON, "the lag is shown", async || {
+            let hooks = client.get("/api/v1/hooks").await.ok()?.json();
+            Some(hooks["hooks"][1].clone()).filter(|slow| slow["lag_seconds"].as_u64() > Some(0))
+        });
+        ensure!(slow.await?["failure"].is_null(), "the lag is only shown after the timeout");
+
+        let settings = "{kind: settings, upstreams: [{images: 'hub.example/**', repositories: 'hub/**'}]}";
+        client.apply(&(receiver.hook("wider", "") + settings)).await?;
+        receiver.answer("down", 200);
+        push(&client, "app", "v2").await?;
+        ensure!(receiver.events_up_to("wider", "tag.put app:v2").await?.len() == 1);
+        let found = receiver.events_up_to("down", "tag.put app:v2").await?;
+        ensure!(found == ["tag.put hub/app:v1", "tag.put app:v1", "tag.put app:v2"], "{found:?}");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_refused_event_is_retried_and_reported_until_a_person_skips_it() -> Result<()> {
     let receiver = Receiver::start()?;
     with_secrets(3, &[("url", &format!("{}/secret-path\n", receiver.url))], async |cluster| {

@@ -1,27 +1,22 @@
 //! The HTTP API for documents. Settings and policies are applied, deleted, listed and rolled back in the same way.
 
+mod applying;
+mod sync;
+
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
-use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, delete, get, post, put, web};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{
-    Command, DocumentCondition, DocumentName, DocumentVersion, Refusal, Registry, WholeState as _, level,
-};
+use flotilla_raft::{DocumentCondition, DocumentName, DocumentVersion};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use super::propose;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
-use crate::documents::delegation::is_retention;
-use crate::documents::in_force::DocumentError;
-use crate::documents::retention::RetentionRules;
-use crate::documents::revocations::Revocations;
-use crate::documents::source::{DocumentSource, SyncError, SyncPlan, is_empty_list};
-use crate::documents::{self, CHANGE_MAX, Document, parse_stored};
+use crate::documents::source::is_empty_list;
+use crate::documents::{CHANGE_MAX, Document, parse_stored};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -31,22 +26,18 @@ use crate::node::Node;
 use crate::oci::past;
 use crate::timestamp::rfc3339;
 use crate::values::text;
+use applying::{Terms, commit, put_on_terms};
+pub(super) use applying::{change, explained, put_all, retention_with};
 
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
-
-/// How often a change of retention rules is tried while other nodes change other documents with such rules.
-const ATTEMPTS_MAX: usize = 50;
-
-/// A node changes retention rules for one request at a time, so that only nodes compete.
-static CHANGING_RETENTION: Mutex<()> = Mutex::const_new(());
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes
         .service(list_documents)
         .service(put_documents)
-        .service(sync_documents)
+        .service(sync::sync_documents)
         .service(get_document)
         .service(delete_document)
         .service(document_history)
@@ -98,6 +89,15 @@ pub(crate) struct ChangedDocument {
     /// The parts of the document that have no effect for now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
+    /// In a dry run: the text that would be stored, if that is not the declared one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) text: Option<String>,
+}
+
+impl ChangedDocument {
+    fn new(document: DocumentName, revision: u64, result: DocumentResult) -> Self {
+        Self { document, revision, result, warnings: Vec::new(), text: None }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -108,6 +108,8 @@ pub(crate) enum DocumentResult {
     /// The document was the same before, so nothing was written.
     Unchanged,
     Deleted,
+    /// A source declares the document, but it was not applied. A warning says why.
+    Skipped,
 }
 
 /// The version to restore.
@@ -167,65 +169,6 @@ async fn put_documents(
     let terms = Terms { expected, unchanged_since: unchanged_since(&request)?, is_restored, ..Terms::default() };
     let documents = documents_in(&node, &request, payload).await?;
     Ok(changed(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
-}
-
-/// Applies the documents of a source, and deletes those that it had before. It never removes or shrinks a block, or restores a
-/// revoked token or a former password.
-#[utoipa::path(
-    params(
-        ("source" = String, Query, description = "Any name for the place where the documents are declared"),
-        ("dry_run" = Option<bool>, Query, description = "Only say what would change"),
-        ("unchanged_since" = Option<u64>, Query,
-            description = "Only change the documents if none was applied or deleted after this revision"),
-    ),
-    request_body(
-        content = String, content_type = "application/yaml", description = "All documents of the source, or `[]` for none"
-    ),
-    responses(
-        (status = 200, body = DocumentChanges),
-        (status = 400, body = Object, description = "A document is invalid; the message contains the line"),
-        (status = 409, body = Object, description = "A document needs an upgrade to be complete"),
-        (status = 412, body = Object, description = "A document has changed in the meantime"),
-    )
-)]
-#[post("/api/v1/documents/sync")]
-async fn sync_documents(
-    node: web::Data<Node>,
-    request: HttpRequest,
-    payload: web::Payload,
-) -> Result<HttpResponse, HttpError> {
-    let source = DocumentSource::new(&query(&request, "source").unwrap_or_default()).map_err(refused)?;
-    let since = unchanged_since(&request)?;
-    let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
-    let documents = documents_or_none(&node, &request, payload, true).await?;
-    node.consensus.read_barrier().await?;
-    let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
-    let plan = blocking_http(move || match source.plan(&registry, documents) {
-        Ok(plan) => Ok(plan),
-        Err(SyncError::Storage(error)) => Err(error.into()),
-        Err(SyncError::Refused(reason)) => Err(refused(reason)),
-    });
-    let SyncPlan { put, deleted, warnings } = plan.await?;
-    // With 503, a pipeline would wait for something that only a person may do.
-    if let Some(Document { name, .. }) = put.iter().find(|document| document.level > node.consensus.level()) {
-        return Err(HttpError::conflict(format!(
-            "{name} needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again"
-        )));
-    }
-    let terms = Terms { unchanged_since: Some(since.unwrap_or(applied).min(applied)), is_dry_run, ..Terms::default() };
-    let mut changes = put_on_terms(&node, put, deleted, terms).await?;
-    for (document, warning) in warnings {
-        match changes.iter_mut().find(|change| change.document == document) {
-            Some(change) => change.warnings.push(warning),
-            None => changes.push(ChangedDocument {
-                document,
-                revision: applied,
-                result: DocumentResult::Unchanged,
-                warnings: vec![warning],
-            }),
-        }
-    }
-    Ok(changed(&node, changes).await)
 }
 
 fn unchanged_since(request: &HttpRequest) -> Result<Option<u64>, HttpError> {
@@ -322,8 +265,7 @@ async fn delete_document(
 ) -> Result<HttpResponse, HttpError> {
     let (document, expected) = (name(path)?, revision::expected(&request)?);
     let revision = commit(&node, Vec::new(), vec![document.clone()], expected.map(DocumentCondition::At)).await?;
-    let deleted = ChangedDocument { document, revision, result: DocumentResult::Deleted, warnings: Vec::new() };
-    Ok(changed(&node, vec![deleted]).await)
+    Ok(changed(&node, vec![ChangedDocument::new(document, revision, DocumentResult::Deleted)]).await)
 }
 
 /// Lists the versions of a document, newest first.
@@ -387,190 +329,6 @@ async fn roll_document_back(
     let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(missing)?;
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
     Ok(changed(&node, put_all(&node, documents, expected).await?).await)
-}
-
-/// Changes documents, and waits until no reachable node uses the former ones: somebody may just have lost a permission.
-pub(super) async fn change(node: &Node, command: Command) -> Result<u64, HttpError> {
-    let revision = propose(node, command).await?;
-    node.consensus.wait_applied_everywhere(revision).await;
-    Ok(revision)
-}
-
-/// Applies some documents and deletes others, in one change.
-async fn commit(
-    node: &Node,
-    put: Vec<Document>,
-    deleted: Vec<DocumentName>,
-    condition: Option<DocumentCondition>,
-) -> Result<u64, HttpError> {
-    let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(is_retention);
-    if !has_retention || !node.consensus.reaches_level(level::DELEGATIONS).await {
-        return change(node, documents::change(put, deleted, condition, None)).await;
-    }
-    let _turn = CHANGING_RETENTION.lock().await;
-    let mut refusal = None;
-    for _ in 0..ATTEMPTS_MAX {
-        node.consensus.read_barrier().await?;
-        let (rules, known) = retention_with(node, put.clone(), deleted.clone()).await?;
-        // Nothing else has changed, so the request's own condition has failed.
-        if let Some((_, error)) = refusal.take_if(|(before, _)| *before == known) {
-            return Err(error);
-        }
-        match change(node, documents::change(put.clone(), deleted.clone(), condition, Some((rules.space, known)))).await
-        {
-            Err(error) if error.status_code() == StatusCode::PRECONDITION_FAILED => refusal = Some((known, error)),
-            result => return result,
-        }
-    }
-    Err(HttpError::unavailable("other retention rules keep changing; try again"))
-}
-
-/// The retention rules after a change, and the revision of the last change to such rules that they include.
-pub(super) async fn retention_with(
-    node: &Node,
-    put: Vec<Document>,
-    deleted: Vec<DocumentName>,
-) -> Result<(RetentionRules, u64), HttpError> {
-    let (registry, in_force) = (node.consensus.registry().clone(), node.documents.clone());
-    blocking_http(move || {
-        let known = registry.kind_revision("retention")?;
-        match in_force.retention_with(&registry, &put, &deleted) {
-            Ok(rules) => Ok((rules, known)),
-            Err(DocumentError::Storage(error)) => Err(error.into()),
-            Err(unreadable) => Err(HttpError::conflict(format!("{unreadable}: correct or delete it first"))),
-        }
-    })
-    .await
-}
-
-/// The response to a refusal, with the upgrade as a way out where it is one.
-pub(super) fn explained(node: &Node, refusal: Refusal) -> HttpError {
-    if !matches!(refusal, Refusal::DocumentsFull { .. }) || node.consensus.level() >= level::BLOCK_ROOM {
-        return refusal.into();
-    }
-    let message = format!(
-        "{refusal}. Blocks get room of their own when the upgrade is complete: upgrade all nodes, and run \
-         `flotilla cluster upgrade`"
-    );
-    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message)
-}
-
-/// Applies the documents that differ from the versions in force.
-pub(super) async fn put_all(
-    node: &Node,
-    documents: Vec<Document>,
-    expected: Option<u64>,
-) -> Result<Vec<ChangedDocument>, HttpError> {
-    put_on_terms(node, documents, Vec::new(), Terms { expected, ..Terms::default() }).await
-}
-
-/// What a request says about its documents.
-#[derive(Clone, Copy, Default)]
-struct Terms {
-    /// The revision that each must have.
-    expected: Option<u64>,
-    /// The revision after which none may have changed.
-    unchanged_since: Option<u64>,
-    /// Whether they come from a backup.
-    is_restored: bool,
-    is_dry_run: bool,
-}
-
-async fn put_on_terms(
-    node: &Node,
-    documents: Vec<Document>,
-    deleted: Vec<DocumentName>,
-    terms: Terms,
-) -> Result<Vec<ChangedDocument>, HttpError> {
-    node.consensus.read_barrier().await?;
-    let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
-    let now_ms = node.consensus.now_ms();
-    // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
-    let merged_at = documents.iter().any(|it| it.name.kind() == "revocations").then(|| node.consensus.applied_index());
-    let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
-    let (mut changes, differing) = blocking_http(move || {
-        let defined = in_force.defined_with(&registry, &documents)?;
-        let (mut changes, mut differing) = (Vec::new(), Vec::new());
-        for mut document in documents {
-            // An old backup or an old file must not make tokens valid again.
-            if document.name.kind() == "revocations" {
-                let (new, old) =
-                    (Revocations::parse(&document.text).map_err(refused)?, in_force.revocations(&registry)?);
-                document.text =
-                    new.text_keeping(&old.unwrap_or_default(), now_ms).map_err(refused)?.unwrap_or(document.text);
-            }
-            let flaw = document
-                .flaw
-                .take()
-                .or_else(|| Some(format!("{}: {}", document.name, defined.flaw(&document.references)?)));
-            match &flaw {
-                // The nodes have had this text before, so none is too old for it.
-                _ if was_in_force(&registry, &document)? => document.level = 0,
-                Some(flaw) if !terms.is_restored => return Err(refused(flaw)),
-                _ => {}
-            }
-            let (revision, result) = compare(&registry, &document, terms)?;
-            let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names));
-            let warnings = warnings.chain(document.references.folders(&registry)?).collect();
-            changes.push(ChangedDocument { document: document.name.clone(), revision, result, warnings });
-            differing.extend((result != DocumentResult::Unchanged).then_some(document));
-        }
-        Ok::<_, HttpError>((changes, differing))
-    })
-    .await?;
-    let result = DocumentResult::Deleted;
-    changes.extend(deleted.iter().map(|name| ChangedDocument {
-        document: name.clone(),
-        revision: 0,
-        result,
-        warnings: Vec::new(),
-    }));
-    if terms.is_dry_run || (differing.is_empty() && deleted.is_empty()) {
-        return Ok(changes);
-    }
-    super::require_level(node, differing.iter().map(|document| document.level).max().unwrap_or_default()).await?;
-    let made: Vec<_> = changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged).collect();
-    let condition = match (terms.expected, terms.unchanged_since, made.as_slice()) {
-        (Some(expected), ..) => Some(DocumentCondition::At(expected)),
-        (_, Some(_), [only]) if deleted.is_empty() => Some(DocumentCondition::At(only.revision)),
-        // Below that level, a change since `compare` goes unnoticed.
-        (_, since, _) => {
-            since.filter(|_| node.consensus.level() >= level::UNCHANGED_SINCE).map(DocumentCondition::UnchangedSince)
-        }
-    };
-    let revision = commit(node, differing, deleted, condition).await?;
-    made.into_iter().for_each(|change| change.revision = revision);
-    Ok(changes)
-}
-
-/// The revision of the version in force, 0 for none, and what applying the document would do. Blocks.
-fn compare(registry: &Registry, document: &Document, terms: Terms) -> Result<(u64, DocumentResult), HttpError> {
-    let name = &document.name;
-    let (last_change, text) =
-        registry.document_version(name, None)?.map_or((0, None), |(began, version)| (began, version.text));
-    let current = if text.is_some() { last_change } else { 0 };
-    // Earlier releases did not tell apply about the rules for retention.
-    let is_complete = name.kind() != "retention" || registry.has_space_rules()?;
-    if is_complete && text.as_ref() == Some(&document.text) && terms.expected.is_none_or(|expected| expected == current)
-    {
-        return Ok((current, DocumentResult::Unchanged));
-    }
-    if terms.unchanged_since.is_some_and(|since| last_change > since) {
-        return Err(Refusal::DocumentChanged { name: name.clone(), current }.into());
-    }
-    Ok((current, if text.is_some() { DocumentResult::Changed } else { DocumentResult::Created }))
-}
-
-/// Whether the history of a document has this text. Blocks.
-fn was_in_force(registry: &Registry, document: &Document) -> Result<bool, StorageError> {
-    let mut before = None;
-    while let Some((revision, version)) = registry.document_version(&document.name, before)? {
-        if version.text.is_some_and(|text| document.repeats(&text)) {
-            return Ok(true);
-        }
-        before = Some(revision);
-    }
-    Ok(false)
 }
 
 async fn changed(node: &Node, changes: Vec<ChangedDocument>) -> HttpResponse {

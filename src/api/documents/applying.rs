@@ -1,0 +1,202 @@
+//! Turns documents into one change: compares them with those in force, and proposes what differs.
+
+use actix_web::ResponseError as _;
+use actix_web::http::StatusCode;
+use flotilla_raft::{Command, DocumentCondition, DocumentName, Refusal, Registry, WholeState as _, level};
+use flotilla_storage::StorageError;
+use tokio::sync::Mutex;
+
+use super::{ChangedDocument, DocumentResult, refused};
+use crate::api::{propose, require_level};
+use crate::documents::delegation::is_retention;
+use crate::documents::in_force::DocumentError;
+use crate::documents::retention::RetentionRules;
+use crate::documents::revocations::Revocations;
+use crate::documents::{self, Document};
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::node::Node;
+
+/// How often a change of retention rules is tried while other nodes change other documents with such rules.
+const ATTEMPTS_MAX: usize = 50;
+
+/// A node changes retention rules for one request at a time, so that only nodes compete.
+static CHANGING_RETENTION: Mutex<()> = Mutex::const_new(());
+
+/// Changes documents, and waits until no reachable node uses the former ones: somebody may just have lost a permission.
+pub(in crate::api) async fn change(node: &Node, command: Command) -> Result<u64, HttpError> {
+    let revision = propose(node, command).await?;
+    node.consensus.wait_applied_everywhere(revision).await;
+    Ok(revision)
+}
+
+/// Applies some documents and deletes others, in one change.
+pub(super) async fn commit(
+    node: &Node,
+    put: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    condition: Option<DocumentCondition>,
+) -> Result<u64, HttpError> {
+    let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(is_retention);
+    if !has_retention || !node.consensus.reaches_level(level::DELEGATIONS).await {
+        return change(node, documents::change(put, deleted, condition, None)).await;
+    }
+    let _turn = CHANGING_RETENTION.lock().await;
+    let mut refusal = None;
+    for _ in 0..ATTEMPTS_MAX {
+        node.consensus.read_barrier().await?;
+        let (rules, known) = retention_with(node, put.clone(), deleted.clone()).await?;
+        // Nothing else has changed, so the request's own condition has failed.
+        if let Some((_, error)) = refusal.take_if(|(before, _)| *before == known) {
+            return Err(error);
+        }
+        match change(node, documents::change(put.clone(), deleted.clone(), condition, Some((rules.space, known)))).await
+        {
+            Err(error) if error.status_code() == StatusCode::PRECONDITION_FAILED => refusal = Some((known, error)),
+            result => return result,
+        }
+    }
+    Err(HttpError::unavailable("other retention rules keep changing; try again"))
+}
+
+/// The retention rules after a change, and the revision of the last change to such rules that they include.
+pub(in crate::api) async fn retention_with(
+    node: &Node,
+    put: Vec<Document>,
+    deleted: Vec<DocumentName>,
+) -> Result<(RetentionRules, u64), HttpError> {
+    let (registry, in_force) = (node.consensus.registry().clone(), node.documents.clone());
+    blocking_http(move || {
+        let known = registry.kind_revision("retention")?;
+        match in_force.retention_with(&registry, &put, &deleted) {
+            Ok(rules) => Ok((rules, known)),
+            Err(DocumentError::Storage(error)) => Err(error.into()),
+            Err(unreadable) => Err(HttpError::conflict(format!("{unreadable}: correct or delete it first"))),
+        }
+    })
+    .await
+}
+
+/// The response to a refusal, with the upgrade as a way out where it is one.
+pub(in crate::api) fn explained(node: &Node, refusal: Refusal) -> HttpError {
+    if !matches!(refusal, Refusal::DocumentsFull { .. }) || node.consensus.level() >= level::BLOCK_ROOM {
+        return refusal.into();
+    }
+    let message = format!(
+        "{refusal}. Blocks get room of their own when the upgrade is complete: upgrade all nodes, and run \
+         `flotilla cluster upgrade`"
+    );
+    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message)
+}
+
+/// Applies the documents that differ from the versions in force.
+pub(in crate::api) async fn put_all(
+    node: &Node,
+    documents: Vec<Document>,
+    expected: Option<u64>,
+) -> Result<Vec<ChangedDocument>, HttpError> {
+    put_on_terms(node, documents, Vec::new(), Terms { expected, ..Terms::default() }).await
+}
+
+/// What a request says about its documents.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Terms {
+    /// The revision that each must have.
+    pub(super) expected: Option<u64>,
+    /// The revision after which none may have changed.
+    pub(super) unchanged_since: Option<u64>,
+    /// Whether they come from a backup.
+    pub(super) is_restored: bool,
+    pub(super) is_dry_run: bool,
+}
+
+/// Applies the documents that differ from the versions in force, and deletes others in the same change.
+pub(super) async fn put_on_terms(
+    node: &Node,
+    documents: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    terms: Terms,
+) -> Result<Vec<ChangedDocument>, HttpError> {
+    node.consensus.read_barrier().await?;
+    let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
+    let now_ms = node.consensus.now_ms();
+    // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
+    let merged_at = documents.iter().any(|it| it.name.kind() == "revocations").then(|| node.consensus.applied_index());
+    let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
+    let (mut changes, differing) = blocking_http(move || {
+        let defined = in_force.defined_with(&registry, &documents)?;
+        let (mut changes, mut differing) = (Vec::new(), Vec::new());
+        for mut document in documents {
+            // An old backup or an old file must not make tokens valid again.
+            if document.name.kind() == "revocations" {
+                let (new, old) =
+                    (Revocations::parse(&document.text).map_err(refused)?, in_force.revocations(&registry)?);
+                document.text =
+                    new.text_keeping(&old.unwrap_or_default(), now_ms).map_err(refused)?.unwrap_or(document.text);
+            }
+            let flaw = document
+                .flaw
+                .take()
+                .or_else(|| Some(format!("{}: {}", document.name, defined.flaw(&document.references)?)));
+            match &flaw {
+                // The nodes have had this text before, so none is too old for it.
+                _ if was_in_force(&registry, &document)? => document.level = 0,
+                Some(flaw) if !terms.is_restored => return Err(refused(flaw)),
+                _ => {}
+            }
+            let (revision, result) = compare(&registry, &document, terms)?;
+            let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names));
+            let warnings = warnings.chain(document.references.folders(&registry)?).collect();
+            changes.push(ChangedDocument { warnings, ..ChangedDocument::new(document.name.clone(), revision, result) });
+            differing.extend((result != DocumentResult::Unchanged).then_some(document));
+        }
+        Ok::<_, HttpError>((changes, differing))
+    })
+    .await?;
+    changes.extend(deleted.iter().map(|name| ChangedDocument::new(name.clone(), 0, DocumentResult::Deleted)));
+    if terms.is_dry_run || (differing.is_empty() && deleted.is_empty()) {
+        return Ok(changes);
+    }
+    require_level(node, differing.iter().map(|document| document.level).max().unwrap_or_default()).await?;
+    let made: Vec<_> = changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged).collect();
+    let condition = match (terms.expected, terms.unchanged_since, made.as_slice()) {
+        (Some(expected), ..) => Some(DocumentCondition::At(expected)),
+        (_, Some(_), [only]) if deleted.is_empty() => Some(DocumentCondition::At(only.revision)),
+        // Below that level, a change since `compare` goes unnoticed.
+        (_, since, _) => {
+            since.filter(|_| node.consensus.level() >= level::UNCHANGED_SINCE).map(DocumentCondition::UnchangedSince)
+        }
+    };
+    let revision = commit(node, differing, deleted, condition).await?;
+    made.into_iter().for_each(|change| change.revision = revision);
+    Ok(changes)
+}
+
+/// The revision of the version in force, 0 for none, and what applying the document would do. Blocks.
+fn compare(registry: &Registry, document: &Document, terms: Terms) -> Result<(u64, DocumentResult), HttpError> {
+    let name = &document.name;
+    let (last_change, text) =
+        registry.document_version(name, None)?.map_or((0, None), |(began, version)| (began, version.text));
+    let current = if text.is_some() { last_change } else { 0 };
+    // Earlier releases did not tell apply about the rules for retention.
+    let is_complete = name.kind() != "retention" || registry.has_space_rules()?;
+    if is_complete && text.as_ref() == Some(&document.text) && terms.expected.is_none_or(|expected| expected == current)
+    {
+        return Ok((current, DocumentResult::Unchanged));
+    }
+    if terms.unchanged_since.is_some_and(|since| last_change > since) {
+        return Err(Refusal::DocumentChanged { name: name.clone(), current }.into());
+    }
+    Ok((current, if text.is_some() { DocumentResult::Changed } else { DocumentResult::Created }))
+}
+
+/// Whether the history of a document has this text. Blocks.
+fn was_in_force(registry: &Registry, document: &Document) -> Result<bool, StorageError> {
+    let mut before = None;
+    while let Some((revision, version)) = registry.document_version(&document.name, before)? {
+        if version.text.is_some_and(|text| document.repeats(&text)) {
+            return Ok(true);
+        }
+        before = Some(revision);
+    }
+    Ok(false)
+}

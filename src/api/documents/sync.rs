@@ -1,0 +1,74 @@
+//! The route that makes the documents of a source equal to those that it declares.
+
+use actix_web::{HttpRequest, HttpResponse, post, web};
+use flotilla_raft::level;
+
+use super::applying::{Terms, put_on_terms};
+use super::{ChangedDocument, DocumentChanges, DocumentResult, changed, documents_or_none, refused, unchanged_since};
+use crate::documents::Document;
+use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning};
+use crate::http::error::{HttpError, blocking_http};
+use crate::http::request::query;
+use crate::node::Node;
+
+/// Applies the documents of a source, and deletes those that it had before. It never removes or shrinks a block, or restores a
+/// revoked token or a former password.
+#[utoipa::path(
+    params(
+        ("source" = String, Query, description = "Any name for the place where the documents are declared"),
+        ("dry_run" = Option<bool>, Query, description = "Only say what would change"),
+        ("unchanged_since" = Option<u64>, Query,
+            description = "Only change the documents if none was applied or deleted after this revision"),
+    ),
+    request_body(
+        content = String, content_type = "application/yaml", description = "All documents of the source, or `[]` for none"
+    ),
+    responses(
+        (status = 200, body = DocumentChanges),
+        (status = 400, body = Object, description = "A document is invalid; the message contains the line"),
+        (status = 409, body = Object, description = "A document needs an upgrade to be complete"),
+        (status = 412, body = Object, description = "A document has changed in the meantime"),
+    )
+)]
+#[post("/api/v1/documents/sync")]
+pub(super) async fn sync_documents(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let source = DocumentSource::new(&query(&request, "source").unwrap_or_default()).map_err(refused)?;
+    let since = unchanged_since(&request)?;
+    let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
+    let documents = documents_or_none(&node, &request, payload, true).await?;
+    node.consensus.read_barrier().await?;
+    let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
+    let plan = blocking_http(move || match source.plan(&registry, documents) {
+        Ok(plan) => Ok(plan),
+        Err(SyncError::Storage(error)) => Err(error.into()),
+        Err(SyncError::Refused(reason)) => Err(refused(reason)),
+    });
+    let SyncPlan { mut put, deleted, warnings, revocations } = plan.await?;
+    // With 503, a pipeline would wait for something that only a person may do.
+    if let Some(Document { name, .. }) = put.iter().find(|document| document.level > node.consensus.level()) {
+        return Err(HttpError::conflict(format!(
+            "{name} needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again"
+        )));
+    }
+    put.extend(revocations.filter(|_| node.consensus.level() >= level::SIGN_ON));
+    let terms = Terms { unchanged_since: Some(since.unwrap_or(applied).min(applied)), is_dry_run, ..Terms::default() };
+    let mut changes = put_on_terms(&node, put, deleted, terms).await?;
+    changes.retain(|change| change.document.kind() != "revocations");
+    for SyncWarning { document, reason, text } in warnings {
+        match changes.iter_mut().find(|change| change.document == document) {
+            Some(change) => {
+                change.warnings.push(reason);
+                change.text = change.text.take().or(text).filter(|_| is_dry_run);
+            }
+            None => {
+                let skipped = ChangedDocument::new(document, applied, DocumentResult::Skipped);
+                changes.push(ChangedDocument { warnings: vec![reason], ..skipped });
+            }
+        }
+    }
+    Ok(changed(&node, changes).await)
+}
