@@ -205,7 +205,7 @@ impl Consensus {
     pub(super) async fn announce_itself(self) -> Result<(), Infallible> {
         let Some(state) = self.state_to_announce() else { return Ok(()) };
         let addresses = self.known_addresses();
-        if state == MoveState::Held && self.is_only_voter(&addresses).await {
+        if state == MoveState::Held && self.is_only_member(&addresses).await {
             self.set_move_state(MoveState::Confirmed);
             return Ok(());
         }
@@ -259,11 +259,12 @@ impl Consensus {
         None
     }
 
-    /// Whether nobody else could vouch for this node. An old copy from before the cluster grew only looks like that.
-    async fn is_only_voter(&self, peers: &BTreeSet<String>) -> bool {
+    /// Whether no other member could follow both this node and its original. An old copy from before the cluster grew only
+    /// looks like that.
+    async fn is_only_member(&self, peers: &BTreeSet<String>) -> bool {
         let logged = self.raft().metrics().borrow_watched().membership_config.clone();
         let Some(former) = logged.get_node(&self.node_id()) else { return false };
-        logged.voter_ids().eq([self.node_id()])
+        logged.nodes().count() == 1
             && !self.has_twin_at(self.node_id(), &former.peer_address, self.record()).await
             && members_with(self.client(), self.node_id(), peers)
                 .await

@@ -81,6 +81,17 @@ impl Connection {
         self.routes.address(self.target, &self.record)
     }
 
+    /// The newer vote that the target has answered to one of this node, `sent`.
+    ///
+    /// If it names this node, a copy that has taken its place may have won it. openraft would go on leading in the copy's term, with
+    /// its own log. So it gets a vote for another node in that term instead, and steps down.
+    fn newer_vote(&self, sent: Vote, answered: Vote) -> Vote {
+        if answered == sent || answered.leader_id.node_id != sent.leader_id.node_id {
+            return answered;
+        }
+        Vote::new(answered.leader_id.term, self.target)
+    }
+
     /// Asks for a vote. That of a node that lacks a part of the log that it had confirmed does not count: its log no longer
     /// shows which candidates have everything.
     async fn ask_for_vote(
@@ -129,7 +140,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         if appended == AppendedForm::All {
             self.confirmed.matched(self.target, term, rpc.entries.last().map_or(previous, |last| last.log_id.index));
         }
-        Ok(appended.into())
+        Ok(match appended {
+            AppendedForm::HigherVote(vote) => AppendEntriesResponse::HigherVote(self.newer_vote(rpc.vote, vote.into())),
+            _ => appended.into(),
+        })
     }
 
     async fn vote(
@@ -182,7 +196,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 let index = snapshot.meta.last_log_id.filter(|_| response.vote == vote).map_or(0, |last| last.index);
                 self.confirmed.matched(self.target, vote.leader_id.term, index);
                 self.counters.sent.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                Ok(response)
+                Ok(SnapshotResponse::new(self.newer_vote(vote, response.vote)))
             }
         }
     }

@@ -7,7 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentCondition, DocumentName, DocumentVersion};
+use flotilla_raft::{DocumentCondition, DocumentName, DocumentVersion, WholeState as _};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,6 +1,7 @@
 //! The route that makes the documents of a source equal to those that it declares.
 
 use actix_web::{HttpRequest, HttpResponse, post, web};
+use flotilla_raft::WholeState as _;
 use flotilla_raft::level;
 
 use super::applying::{Terms, put_on_terms};
