@@ -1,9 +1,35 @@
 //! The position of something that passes the changes of the registry on, such as a hook. It is part of the state, so the next
 //! leader continues there, and every node can show it.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
-use crate::records::Place;
+/// The position of a change in the order of all changes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Place {
+    /// The log index at which it was made.
+    pub revision: u64,
+    /// Its number among the changes of that revision, from 0.
+    pub number: u32,
+}
+
+impl Place {
+    /// The position after all changes of a revision.
+    pub fn after(revision: u64) -> Self {
+        Self { revision, number: u32::MAX }
+    }
+}
+
+/// `REVISION.NUMBER`. The revision alone means after all its changes.
+impl fmt::Display for Place {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.number {
+            u32::MAX => write!(out, "{}", self.revision),
+            number => write!(out, "{}.{number}", self.revision),
+        }
+    }
+}
 
 /// How far the changes have been passed on. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

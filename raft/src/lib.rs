@@ -48,14 +48,14 @@ pub use consensus::{
     Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,
     RemoveError, Search, ServeError, StartError, Stopped, WholeState, replaced_by,
 };
-pub use cursor::{Cursor, Gap, Stall};
+pub use cursor::{Cursor, Gap, Place, Stall};
 pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
 pub use promises::{Pin, Promises};
 pub use records::{
-    Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Place, Referrer,
-    RepositorySize, TagRecord, TagVersion, TotalSize,
+    Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Referrer, RepositorySize,
+    TagRecord, TagVersion, TotalSize,
 };
 pub use registry::{Holding, Registry, Replicas, Untagged, Whereabouts};
 pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX};

@@ -2,7 +2,6 @@
 //! the bytes).
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use bytes::Bytes;
 use flotilla_storage::Digest;
@@ -135,32 +134,6 @@ pub struct Change {
     pub actor: String,
     /// When it was made, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-}
-
-/// The position of a change in the order of all changes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
-    /// The log index at which it was made.
-    pub revision: u64,
-    /// Its number among the changes of that revision, from 0.
-    pub number: u32,
-}
-
-impl Place {
-    /// The position after all changes of a revision.
-    pub fn after(revision: u64) -> Self {
-        Self { revision, number: u32::MAX }
-    }
-}
-
-/// `REVISION.NUMBER`. The revision alone means after all its changes.
-impl fmt::Display for Place {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.number {
-            u32::MAX => write!(out, "{}", self.revision),
-            number => write!(out, "{}.{number}", self.revision),
-        }
-    }
 }
 
 /// What the state knows about a digest.

@@ -13,10 +13,10 @@ use tempfile::TempDir;
 use uuid::Uuid;
 
 use crate::command::{Body, Command, INLINE_BODY_MAX, ManifestPut, Proposal};
+use crate::cursor::Place;
 use crate::level::Levels;
 use crate::member::NodeRecord;
 use crate::raft_log::RaftLog;
-use crate::records::Place;
 use crate::registry::Registry;
 use crate::state_store::snapshot::{Copy, Received};
 use crate::state_store::{Applied, AppliedBlob, StateStore};

@@ -16,6 +16,7 @@ use crate::answer::{Answer, Outcome, Refusal};
 use crate::command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange,
 };
+use crate::cursor::Place;
 use crate::level::Levels;
 use crate::member::NodeRecord;
 use crate::network::{
@@ -23,7 +24,7 @@ use crate::network::{
     ProposeReply, ReadIndexReply,
 };
 use crate::records::{
-    BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, LinkRecord, ManifestRecord, Parents, Place,
+    BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, LinkRecord, ManifestRecord, Parents,
     Referrer, RepositoryRecord, RepositorySize, RulesRecord, SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
 use crate::rules::{Quota, Retained, RuleSet, SpaceRules};

@@ -147,7 +147,15 @@ fn modules_form_no_circle() -> Result<()> {
 #[test]
 fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
     // These read documents, totals and rows that belong to no repository. Only the status for auditors names repositories.
-    let accepted = ["api/cluster", "api/documents", "api/former", "api/metrics", "oci/shared_rows"];
+    let accepted = [
+        "api/cluster",
+        "api/documents",
+        "api/documents/applying",
+        "api/documents/sync",
+        "api/former",
+        "api/metrics",
+        "oci/shared_rows",
+    ];
     let modules = modules("src")?;
     let names = modules.iter().filter(|(_, code)| code.contains("WholeState")).map(|(module, _)| module.join("/"));
     let is_handler =

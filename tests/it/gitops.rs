@@ -149,7 +149,7 @@ fn former_tokens_and_passwords_do_not_return_after_a_restore() -> Result<()> {
         let (declared, backup) = ([robot("a"), user("a")].join("\n---\n"), cluster.folder().join("backup"));
         synced(cluster, "git", &[&declared]).await?;
         cluster.client().apply(&[robot("b"), user("b")].join("\n---\n")).await?;
-        succeeds(cluster, &["export", path(&backup)?]).await?;
+        succeeds(cluster, &["export", "--everything", path(&backup)?]).await?;
 
         let restored = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         succeeds(&restored, &["import", "--everything", path(&backup)?]).await?;

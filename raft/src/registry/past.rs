@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::Registry;
+use crate::cursor::Place;
 use crate::names::{RepositoryName, Tag};
-use crate::records::{Change, FormerManifest, ManifestRecord, Place, TagVersion};
+use crate::records::{Change, FormerManifest, ManifestRecord, TagVersion};
 use crate::state_machine::journal::{CHANGES, envelopes};
 use crate::state_machine::keys;
 use crate::state_store::AppliedRow;

@@ -6,9 +6,10 @@ use uuid::Uuid;
 
 use super::Registry;
 use crate::answer::Answer;
+use crate::cursor::Place;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::{
-    BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Place, Referrer,
+    BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer,
     RepositoryRecord, RulesRecord, SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
 use crate::state_machine::journal::envelopes;

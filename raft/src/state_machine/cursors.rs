@@ -4,9 +4,8 @@ use flotilla_storage::StorageError;
 
 use super::{Applied, State, keys};
 use crate::answer::Outcome;
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, Place};
 use crate::names::DocumentName;
-use crate::records::Place;
 
 /// Gives a new hook a cursor behind the entry that creates it, and removes that of a deleted one.
 pub(super) fn follow_document(state: &mut State<'_>, name: &DocumentName, exists: bool) -> Result<(), StorageError> {

@@ -5,9 +5,10 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::journal::{CHANGES, envelopes};
 use super::{State, keys};
+use crate::cursor::Place;
 use crate::level;
 use crate::names::{RepositoryName, Tag};
-use crate::records::{Change, Changed, Place, TagVersion};
+use crate::records::{Change, Changed, TagVersion};
 use crate::wire::{self, Kind};
 
 /// Entries with few changes only forget history if their index is a multiple of this, so that most entries do not pay

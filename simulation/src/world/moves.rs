@@ -41,6 +41,11 @@ impl World {
         self.twin_was_member = true;
         self.history.record(Event::TwinAccepted(node));
         self.history.record(Event::Started { node, highest });
+        // The successor of a removed original is rightly refused for its name now, so an operator stops it.
+        if self.machines.get(&TWIN).is_some_and(|displaced| !self.addresses.contains_key(&displaced.id())) {
+            self.kill(TWIN);
+            self.machines.remove(&TWIN);
+        }
     }
 
     /// Does what the nodes ask for if they have moved and no leader accepts them: stops any twin, and confirms the move.

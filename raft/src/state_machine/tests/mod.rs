@@ -14,8 +14,9 @@ use super::journal::{CHANGES, REQUESTS, envelopes};
 use super::{Layout, Reader, Requests, State, apply, keys};
 use crate::answer::{Answer, Outcome, Refusal};
 use crate::command::{Body, Command, INLINE_BODY_MAX, Proposal};
+use crate::cursor::Place;
 use crate::records::{
-    BlobRecord, Change, Changed, LinkRecord, ManifestRecord, Place, Referrer, RepositoryRecord, TagRecord, TotalSize,
+    BlobRecord, Change, Changed, LinkRecord, ManifestRecord, Referrer, RepositoryRecord, TagRecord, TotalSize,
 };
 use crate::rules::Rules;
 use crate::wire::{self, Kind};
