@@ -32,7 +32,8 @@ async fn has_exactly(on: &Installation, wanted: &[&str]) -> anyhow::Result<()> {
     on.rolled_out().await?;
     let listed: Value = serde_json::from_str(&on.flotilla(&["history", "--json"]).await?)?;
     let names = listed["versions"].as_array().context("a list")?.iter().filter_map(|it| it["document"].as_str());
-    let names = Vec::from_iter(names);
+    let mut names = Vec::from_iter(names);
+    names.sort_unstable();
     ensure!(names == wanted, "the documents are {names:?} instead of {wanted:?}");
     Ok(())
 }
