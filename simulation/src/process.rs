@@ -95,7 +95,10 @@ impl Process {
                 true => consensus.serve(call, &body, ip).await.map_err(|problem| refused(503, problem.to_string())),
                 false => Err(refused(421, "this is another node".into())),
             };
-            let is_as_member = !matches!(call, Call::Identity | Call::Members | Call::Reach | Call::Announce);
+            // A copy whose log does not have its address yet introduces itself, and is pinged there in return.
+            let is_introduced = call == Call::Ping && consensus.members().iter().all(|member| member.id != host.id.0);
+            let is_as_member =
+                !is_introduced && !matches!(call, Call::Identity | Call::Members | Call::Reach | Call::Announce);
             if host.is_twin() && !host.was_member && from != host.machine() && is_as_member && response.is_ok() {
                 host.history.record(Event::TwinCalled { node: host.id, call });
             }

@@ -6,6 +6,7 @@ use flotilla_raft::Member;
 
 use super::{TWIN, World};
 use crate::history::{Event, Id};
+use crate::plan::Kind;
 use crate::process::Process;
 
 impl World {
@@ -63,6 +64,8 @@ impl World {
     /// Restarts the nodes that the cluster does not call with new `peers`, if none of theirs leads to a member any more.
     pub(super) fn update_peers(&mut self) {
         let peers = self.peers();
+        // Nodes may also have moved and returned before the cluster recorded anything.
+        let has_moves = self.moved_ms > 0 || self.plan.faults.iter().any(|fault| fault.kind == Kind::Readdress);
         let is_lost = |process: &Process| {
             let mut addresses = self.addresses.values().filter(|address| **address != process.host.address);
             process.peers != peers
@@ -70,7 +73,7 @@ impl World {
                 && !addresses.any(|address| process.peers.contains(address))
         };
         let lost = self.machines.iter().filter(|(_, machine)| machine.process.as_ref().is_some_and(is_lost));
-        let lost: Vec<usize> = lost.map(|(number, _)| *number).filter(|_| self.moved_ms > 0).collect();
+        let lost: Vec<usize> = lost.map(|(number, _)| *number).filter(|_| has_moves).collect();
         lost.into_iter().for_each(|number| self.kill(number));
     }
 
