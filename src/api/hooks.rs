@@ -94,7 +94,11 @@ async fn skip_events(
             Place::after(node.consensus.applied_index())
         }
         Some(stall) => stall.place,
-        None => return Err(HttpError::conflict(format!("no event of the hook {name} is failing, so none is skipped"))),
+        None => {
+            return Err(HttpError::conflict(format!(
+                "no event of the hook {name} has failed yet, so none is skipped. A request that hangs fails after 30 seconds; --all skips all waiting events now"
+            )));
+        }
     };
     change(&node, Command::MoveCursor { document, cursor: Cursor::at(place) }).await?;
     Ok(HttpResponse::Ok().json(SkippedEvents { after: place.to_string() }))

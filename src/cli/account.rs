@@ -24,6 +24,7 @@ use crate::access::token::new_robot_token;
 use crate::access::{ADMINS, Login};
 use crate::api::account::{AccountChanged, PasswordChange, Profile, Revocation};
 use crate::documents::account::{Robot, RobotToken, TOKENS_MAX, User, is_name};
+use crate::documents::source::keeping_source;
 use crate::timestamp::{now, rfc3339};
 use crate::values::{password, text};
 
@@ -199,7 +200,7 @@ impl UserCommand {
                 Self::Add(AddUser { name, admin, mut groups, new, query }) => {
                     groups.extend(admin.then(|| ADMINS.to_owned()));
                     let password = new.read()?;
-                    put(&query.node, &User::new(name.clone(), groups, hashed(&password)?), None).await?;
+                    create(&query.node, &User::new(name.clone(), groups, hashed(&password)?)).await?;
                     new.show(&query, &name, &password, format!("created user {name}"))
                 }
                 Self::List(query) => list_users(&query).await,
@@ -264,7 +265,7 @@ impl Groups {
             }
         }
         if user.groups != before {
-            put(&query.node, &user, Some(revision)).await?;
+            replace(&query.node, &user, &text, revision).await?;
         }
         query.show(&json!({ "name": name, "groups": user.groups }), |_| match &user.groups[..] {
             [] => format!("{name} is in no group"),
@@ -331,7 +332,7 @@ impl RobotCommand {
                         created["document"] = json!(document);
                         return query.show(&created, |_| document.trim_end().to_owned());
                     }
-                    put(&query.node, &robot, None).await?;
+                    create(&query.node, &robot).await?;
                     query.show(&created, |_| format!("created robot {name}\ntoken: {token}"))
                 }
                 Self::List(query) => list_robots(&query).await,
@@ -343,7 +344,7 @@ impl RobotCommand {
                     robot.tokens.push(stored);
                     let excess = robot.tokens.len().saturating_sub(TOKENS_MAX);
                     robot.tokens.drain(..excess);
-                    put(&query.node, &robot, Some(revision)).await?;
+                    replace(&query.node, &robot, &text, revision).await?;
                     query.show(&created, |_| format!("token: {token}"))
                 }
             }
@@ -396,12 +397,16 @@ async fn current(node: &Node, kind: &str, name: &str) -> anyhow::Result<(String,
     Ok((answer.text().await?, revision))
 }
 
-/// Stores an account: a new one, or the next version of this revision.
-async fn put(node: &Node, account: &impl Serialize, revision: Option<String>) -> anyhow::Result<()> {
-    put_text(node, serde_saphyr::to_string(account)?, revision).await
+async fn create(node: &Node, account: &impl Serialize) -> anyhow::Result<()> {
+    put_text(node, serde_saphyr::to_string(account)?, None).await
 }
 
-/// The same for the text of one account, or of several new ones.
+/// Stores the next version of an account. It keeps its source, so that removing it there still deletes it.
+async fn replace(node: &Node, account: &impl Serialize, former: &str, revision: String) -> anyhow::Result<()> {
+    put_text(node, keeping_source(&serde_saphyr::to_string(account)?, former), Some(revision)).await
+}
+
+/// Stores the next version of this revision of an account, or one or more new ones.
 async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow::Result<()> {
     let fill = |request: RequestBuilder| match &revision {
         Some(revision) => request.body(text).header(IF_MATCH, revision),

@@ -88,7 +88,7 @@ impl Apply {
 
     fn read(&self) -> anyhow::Result<Vec<Document>> {
         if !self.is_piped() {
-            let is_none = self.prune && self.file.is_file() && is_empty_list(&text::read(&self.file)?);
+            let is_none = self.prune && files::declares_none(&self.file)?;
             if self.prune
                 && let Some(ignored) = files::ignored_below(&self.file)?
             {
@@ -156,16 +156,27 @@ impl Apply {
             show_stopped_without(&self.node, name, &[]).await;
             (is_asked, changes_retention) = (true, changes_retention || name.kind() == "retention");
         }
-        for Document { name, text, .. } in documents {
-            let text = match planned.iter().find(|change| change.document == *name) {
+        for Document { name, text: declared, .. } in documents {
+            let plan = planned.iter().find(|change| change.document == *name);
+            let text = match plan {
                 Some(ChangedDocument { result: DocumentResult::Skipped, .. }) => continue,
                 Some(ChangedDocument { text: Some(instead), .. }) => &without_source(instead),
-                _ => &without_source(text),
+                _ => &without_source(declared),
             };
-            let old = match versions.iter().any(|version| version.document == *name) {
-                true => Some(without_source(&text_at(&self.node, name, revision).await?)),
+            let stored = match versions.iter().any(|version| version.document == *name) {
+                true => Some(text_at(&self.node, name, revision).await?),
                 false => None,
             };
+            let old = stored.as_deref().map(without_source);
+            let differs =
+                plan.map_or(stored.as_ref() != Some(declared), |plan| plan.result != DocumentResult::Unchanged);
+            if self.diff && differs && old.as_ref() == Some(text) {
+                say(format_args!(
+                    "{name}: its source becomes {}",
+                    source.unwrap_or("none, so --prune no longer deletes it")
+                ));
+                is_asked = true;
+            }
             is_asked |= self.show(name, old.as_deref(), text);
             changes_retention |= old.as_ref() != Some(text) && name.kind() == "retention";
             if old.as_ref() != Some(text) && decides_on_pods(name) {

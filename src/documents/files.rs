@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 
+use super::source::is_empty_list;
 use super::{CHANGE_MAX, Document, parse_stored};
 use crate::values::text;
 
@@ -15,7 +16,10 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
     for file in list(path)? {
         let place = file.display().to_string();
         let is_hidden = file != path && file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        let found = match text::read(&file).and_then(|text| parse_stored(&text).context(place.clone())) {
+        let parse = |text: String| {
+            if is_empty_list(&text) { Ok(Vec::new()) } else { parse_stored(&text).context(place.clone()) }
+        };
+        let found = match text::read(&file).and_then(parse) {
             Err(_) if is_hidden => continue,
             found => found?,
         };
@@ -36,6 +40,14 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
         path.display()
     );
     Ok(documents)
+}
+
+/// Whether a file is `[]`, or a directory has only such files.
+pub(crate) fn declares_none(path: &Path) -> anyhow::Result<bool> {
+    let files = list(path)?;
+    // A pipe can only be read once.
+    Ok(!files.is_empty()
+        && files.iter().all(|file| file.is_file() && text::read(file).is_ok_and(|text| is_empty_list(&text))))
 }
 
 /// A subdirectory, at any depth, that has documents. Links and hidden directories, such as those of a ConfigMap, do not count.

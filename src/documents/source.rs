@@ -138,6 +138,29 @@ pub(crate) fn without_source(text: &str) -> String {
     text.split_inclusive('\n').filter(|line| !line.starts_with(MARK)).collect()
 }
 
+/// A new text for a document, with the comment that names the source of the former one.
+pub(crate) fn keeping_source(text: &str, former: &str) -> String {
+    let comment = former.lines().find(|line| line.starts_with(MARK));
+    comment.map_or_else(|| text.to_owned(), |comment| format!("{}{comment}\n", without_source(text)))
+}
+
+/// A warning if a document of a backup has a token or a password that its account here has lost. Blocks.
+///
+/// # Errors
+/// The data is damaged.
+pub(crate) fn revived(registry: &Registry, document: &Document) -> Result<Option<String>, StorageError> {
+    let name = &document.name;
+    let Some((revision, version)) = registry.document_version(name, None)?.filter(|_| is_account(name)) else {
+        return Ok(None);
+    };
+    let valid = fingerprints(name.kind(), version.text.as_deref().unwrap_or_default());
+    let is_revived = fingerprints(name.kind(), &document.text).iter().any(|one| !valid.contains(one));
+    Ok(is_revived.then(|| match version.text {
+        Some(_) => format!("its token or password in the backup has replaced a newer one; `flotilla rollback {name} --to {revision}` undoes that"),
+        None => format!("it had been deleted, and can log in again; `flotilla delete {name}` undoes that"),
+    }))
+}
+
 /// Whether a text is the explicit form of "no documents". An empty one is more likely a mistake.
 pub(crate) fn is_empty_list(text: &str) -> bool {
     super::yaml::<serde_json::Value>(text).is_ok_and(|value| value.as_array().is_some_and(Vec::is_empty))

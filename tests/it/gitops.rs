@@ -163,6 +163,32 @@ fn former_tokens_and_passwords_do_not_return_after_a_restore() -> Result<()> {
 }
 
 #[test]
+fn a_preview_changes_no_source_and_commands_keep_it() -> Result<()> {
+    on_one_node(async |cluster| {
+        let (client, folder) = (cluster.client(), cluster.folder().join("git"));
+        let robot = format!("kind: robot\nname: ci\ntokens: [{{sha256: '{}'}}]\n", "a".repeat(64));
+        fs::create_dir(&folder)?;
+        fs::write(folder.join("a.yaml"), &robot)?;
+        let apply =
+            async |options: &[&str]| succeeds(cluster, &[&["apply", "-f", path(&folder)?], options].concat()).await;
+        for (first, preview) in [(&[][..], &["--prune", "--diff"][..]), (&["--prune"], &["--diff"])] {
+            apply(first).await?;
+            let before = client.get("/api/v1/documents/robot/ci").await?.text();
+            ensure!(apply(preview).await?.contains("robot/ci: its source becomes"));
+            ensure!(client.get("/api/v1/documents/robot/ci").await?.text() == before);
+        }
+        let backup = cluster.folder().join("backup");
+        succeeds(cluster, &["export", "--everything", path(&backup)?]).await?;
+        succeeds(cluster, &["robot", "token", "ci"]).await?;
+        fs::write(folder.join("a.yaml"), "[]")?;
+        ensure!(apply(&["--prune", "--yes"]).await?.contains("robot/ci deleted"));
+        let said = succeeds(cluster, &["import", "--everything", path(&backup)?]).await?;
+        ensure!(said.contains("robot/ci: it had been deleted, and can log in again"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
 fn the_chart_knows_every_field_that_takes_no_text() -> Result<()> {
     fn collect<'a>(name: &'a str, schema: &'a Value, found: &mut BTreeSet<&'a str>) {
         if ["integer", "number", "boolean"]

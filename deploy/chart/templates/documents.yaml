@@ -5,7 +5,7 @@
 {{- $others := list "cache" "digest" "exists" "immutable_tag" "keep_newest" "limit" "replace_lost_nodes" "replicas" "signatures" "unresolved" -}}
 {{- if kindIs "map" $value -}}
 {{- range $key, $inner := $value -}}
-{{- if or (kindIs "map" $inner) (kindIs "slice" $inner) (not (has $key $others)) -}}
+{{- if or (kindIs "map" $inner) (kindIs "slice" $inner) (hasSuffix ".claims" $place) (not (has $key $others)) -}}
 {{- include "flotilla.checkTexts" (list (printf "%s.%s" $place $key) $inner) -}}
 {{- end -}}
 {{- end -}}

@@ -12,7 +12,7 @@ use crate::documents::delegation::is_retention;
 use crate::documents::in_force::DocumentError;
 use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
-use crate::documents::{self, Document};
+use crate::documents::{self, Document, source};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
 
@@ -145,7 +145,8 @@ pub(super) async fn put_on_terms(
             }
             let (revision, result) = compare(&registry, &document, terms)?;
             let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names));
-            let warnings = warnings.chain(document.references.folders(&registry)?).collect();
+            let revived = if terms.is_restored { source::revived(&registry, &document)? } else { None };
+            let warnings = warnings.chain(document.references.folders(&registry)?).chain(revived).collect();
             changes.push(ChangedDocument { warnings, ..ChangedDocument::new(document.name.clone(), revision, result) });
             differing.extend((result != DocumentResult::Unchanged).then_some(document));
         }

@@ -11,11 +11,14 @@ use reqwest::Method;
 
 use super::options::Import;
 use crate::api::blocks::BlockedTags;
+use crate::api::documents::DocumentChanges;
 use crate::cli::api::Failure;
 use crate::cli::archive::layout::{BLOCKED_TAGS, Descriptor, Destination};
 use crate::cli::archive::store::Archive;
 use crate::cli::block;
+use crate::cli::documents::tell_warnings;
 use crate::cli::output::{complain, counted, say};
+use crate::documents::account::is_account;
 use crate::documents::block::{Block, DIGESTS_MAX};
 use crate::documents::former_tag::FormerTag;
 use crate::documents::{join, parse_stored, split};
@@ -69,7 +72,8 @@ impl Import {
         if !others.is_empty() {
             let text = join(others.into_iter().map(|document| document.text));
             let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", |request| request.body(text));
-            put.await.context("cannot apply the documents")?;
+            let DocumentChanges { changes, .. } = put.await.context("cannot apply the documents")?.json().await?;
+            changes.iter().filter(|change| is_account(&change.document)).for_each(tell_warnings);
         }
         say("Applied users, access rules, policies and settings.");
         Ok(())
