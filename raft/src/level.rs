@@ -85,6 +85,12 @@ pub const HOOKS: u32 = 7;
 /// Access rules and retention rules can be split into named documents.
 pub const DELEGATIONS: u32 = 7;
 
+/// A signer can be an issuer and an identity.
+pub const KEYLESS_SIGNERS: u32 = 7;
+
+/// A rule of a policy can have exceptions, and a policy can leave the pods of some ServiceAccounts unpinned.
+pub const EXCEPTIONS: u32 = 7;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -154,6 +154,11 @@ fn annotations(decision: &Decision) -> HashMap<String, String> {
     let digests = decision.images.iter();
     let digests = digests.filter_map(|judged| Some(format!("{}={}", judged.image.field, judged.digest?)));
     note("digest", list(digests, ANNOTATION_MAX));
+    let excepted = decision
+        .images
+        .iter()
+        .flat_map(|judged| judged.exceptions.iter().map(|exception| format!("{}: {exception}", judged.image.field)));
+    note("excepted", list(excepted, ANNOTATION_MAX));
     for (effect, key) in [(Effect::Deny, "denied"), (Effect::Warn, "warned"), (Effect::Audit, "audited")] {
         let found =
             with_effect(decision, effect).map(|finding| format!("{}: {}", finding.image.field, objection(finding)));

@@ -44,11 +44,16 @@ impl Case {
         let policies = text(POLICY)?;
         let policies = parse_all(&policies).context(POLICY)?;
         if let Some(other) = policies.iter().find(|document| document.name.kind() != "policy") {
-            bail!("{POLICY}: {} is not a policy; settings belong in {STATE}", other.name);
+            bail!("{POLICY}: {} is not a policy; settings and who has signed what belong in {STATE}", other.name);
         }
         let policies = policies.iter().map(|document| Policy::parse(&document.text, 0));
-        let policies = policies.collect::<Result<_, _>>().context(POLICY)?;
+        let policies: Vec<_> = policies.collect::<Result<_, _>>().context(POLICY)?;
         let state = Written::parse(&text(STATE)?).context(STATE)?;
+        let has_end = policies.iter().flat_map(Policy::exceptions).any(|(_, exception)| exception.until_ms.is_some());
+        ensure!(
+            !has_end || state.now_ms > 0,
+            "{STATE}: an exception has `until`, so add a line such as `now 2027-01-31T00:00:00Z`"
+        );
         let request = text(REQUEST)?.into_bytes();
         let expected = match folder.join(RESPONSE).exists() {
             true => Some(syntax::json(&text(RESPONSE)?).map_err(anyhow::Error::msg).context(RESPONSE)?),
@@ -146,7 +151,7 @@ impl Written {
                 subjects: vec![digest.parse()?],
                 kind: statement_type(kind).map_err(anyhow::Error::msg)?,
                 time_ms: Some(self.before(age)?),
-                perhaps_made_with: None,
+                ..Statement::default()
             }),
             ("tag", [repository, tag, digest]) => {
                 let (repository, tag, digest) =

@@ -1,13 +1,14 @@
 //! Decides about the images of one review. This only reads [`Facts`] and uses no clock, so every node makes the same
 //! decision for the same state, policies and review.
 
+mod matching;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use flotilla_raft::{RepositoryName, Tag};
-use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -16,8 +17,10 @@ use crate::documents::block::Block;
 use crate::documents::demand::{APPROVAL, Demand};
 use crate::documents::image_reference::{ImageReference, InvalidReference};
 use crate::documents::images::ImageRules;
-use crate::documents::policy::{CompiledRule, CompiledVerb, Mode, Otherwise, Pattern, Pin, Policy, Templates};
-use crate::signatures::Proof;
+use crate::documents::policy::{CompiledRule, CompiledVerb, Mode, Otherwise, Pin, Policy, Templates};
+use crate::signatures::{Cause, Proof, Shortfall};
+pub(super) use matching::{Approvals, applies, exceptions_for};
+use matching::{deniable_tag, objectionable, required_tag};
 
 /// The advice for a missing signature.
 pub(super) const SEE_EXPLAIN: &str = "; see `flotilla policy explain`";
@@ -51,7 +54,22 @@ pub(crate) struct Subject {
     pub(crate) is_template: bool,
     /// The current time for calculating ages, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
+    /// The ServiceAccount that writes the object, as `NAMESPACE/NAME`; `None` for anybody else.
+    pub(crate) account: Option<String>,
     pub(crate) images: Vec<Image>,
+}
+
+impl Subject {
+    /// A new pod with one image.
+    pub(crate) fn pod(namespace: &str, text: &str, now_ms: u64) -> Self {
+        let image = Image {
+            field: "spec.containers[0].image".into(),
+            pointer: "/spec/containers/0/image".into(),
+            container: String::new(),
+            text: text.to_owned(),
+        };
+        Self { namespace: namespace.to_owned(), is_template: false, now_ms, account: None, images: vec![image] }
+    }
 }
 
 /// An image in an object.
@@ -96,6 +114,8 @@ pub(crate) struct Judged {
     pub(crate) digest: Option<Digest>,
     /// Whether its tag has named a blocked image, so that a pod needs the digest whatever the policies say.
     pub(crate) needs_digest: bool,
+    /// The exceptions that apply to it.
+    pub(crate) exceptions: BTreeSet<String>,
 }
 
 /// How a block concerns an image.
@@ -150,7 +170,7 @@ pub(crate) enum Reason {
     /// The image is blocked, for this reason.
     Blocked(Blocked, String),
     /// The image lacks this signed statement, perhaps for this cause.
-    Unsigned(Demand, Option<String>),
+    Unsigned(Demand, Option<Cause>),
     /// It is not known whether the image has a signed statement, for this reason.
     Undecided(String),
 }
@@ -175,6 +195,12 @@ impl Reason {
             Self::Unmet(Requirement::ImmutableTag) => "its tag can be moved",
             Self::Unmet(Requirement::MaxAge) => "too old, or not here",
             Self::Blocked(..) => "blocked",
+            Self::Unsigned(_, Some(Cause { shortfall: Shortfall::UnknownImage, .. })) => "unknown image",
+            Self::Unsigned(_, Some(Cause { shortfall: Shortfall::Unverified, .. })) => "signature not verified",
+            Self::Unsigned(_, Some(Cause { shortfall: Shortfall::TooOld, .. })) => "attestation too old",
+            Self::Unsigned(demand, Some(Cause { shortfall: Shortfall::OtherSigner, .. })) => {
+                if demand.kind == APPROVAL { "signed by somebody else" } else { "attested by somebody else" }
+            }
             Self::Unsigned(demand, _) if demand.kind == APPROVAL => "not signed",
             Self::Unsigned(..) => "not attested",
             Self::Undecided(_) => "signatures unavailable",
@@ -218,7 +244,7 @@ impl fmt::Display for Reason {
                  current one, as the mutating webhook does"
             ),
             Self::Unsigned(demand, None) => write!(out, "it has no {demand}{SEE_EXPLAIN}"),
-            Self::Unsigned(demand, Some(cause)) => write!(out, "it has no {demand} ({cause}){SEE_EXPLAIN}"),
+            Self::Unsigned(demand, Some(cause)) => write!(out, "it has no {demand} ({}){SEE_EXPLAIN}", cause.reason),
             Self::Undecided(reason) => write!(out, "its signatures cannot be checked now: {reason}; try again"),
         }
     }
@@ -243,6 +269,9 @@ pub(crate) struct Known {
     time_ms: Option<u64>,
     /// Whether it has the statements that the policies demand of it.
     proofs: BTreeMap<Demand, Proof>,
+    /// Where it is to run, and the current time in milliseconds since the Unix epoch. Exceptions depend on them.
+    namespace: String,
+    now_ms: u64,
 }
 
 impl Known {
@@ -265,23 +294,15 @@ pub(crate) fn decide(facts: &dyn Facts, policies: &[Policy], subject: &Subject) 
     judge(facts, policies, subject, subject.is_template && is_pinned(policies, subject, Pin::Pods))
 }
 
-/// Checks an image in a new pod, as both webhooks do it one after the other. Also returns its text after the first.
+/// Checks the image of [`Subject::pod`], as both webhooks do it one after the other. Also returns its text after the first.
 pub(crate) fn decide_pod(
     facts: &dyn Facts,
     policies: &[Policy],
-    namespace: &str,
-    text: &str,
-    now_ms: u64,
+    mut subject: Subject,
 ) -> Result<(Decision, String), StorageError> {
-    let image = Image {
-        field: "spec.containers[0].image".into(),
-        pointer: "/spec/containers/0/image".into(),
-        container: String::new(),
-        text: text.to_owned(),
-    };
-    let mut subject = Subject { namespace: namespace.to_owned(), is_template: false, now_ms, images: vec![image] };
     let (mut pins, as_written) = pin(facts, policies, &subject)?;
-    let text = pins.pop().map_or_else(|| text.to_owned(), |(_, pinned)| pinned);
+    let written = || subject.images.first().map(|image| image.text.clone()).unwrap_or_default();
+    let text = pins.pop().map_or_else(written, |(_, pinned)| pinned);
     subject.images.iter_mut().for_each(|image| image.text.clone_from(&text));
     let mut decision = decide(facts, policies, &subject)?;
     decision.findings.extend(as_written.findings);
@@ -290,7 +311,11 @@ pub(crate) fn decide_pod(
 
 /// Whether a policy pins the images in pods or in templates, as given by `wanted`.
 fn is_pinned<'a>(policies: impl IntoIterator<Item = &'a Policy>, subject: &Subject, wanted: Pin) -> bool {
-    let pins = |policy: &Policy| policy.mode == Mode::Enforce && policy.pin >= wanted;
+    // The pods of a workload are created by its controller, not by whoever writes the workload.
+    let account = subject.account.as_deref().filter(|_| subject.is_template == (wanted == Pin::Templates));
+    let pins = |policy: &Policy| {
+        policy.mode == Mode::Enforce && policy.pin >= wanted && !account.is_some_and(|it| policy.leaves_unpinned(it))
+    };
     policies.into_iter().any(|policy| pins(policy) && policy.selects(&subject.namespace))
 }
 
@@ -306,7 +331,9 @@ pub(crate) fn pin(
     // A template is only pinned if its pods would be allowed. With a digest, the pods would no longer show that a
     // denied tag was used.
     let as_pods = match subject.is_template && pins {
-        true => judge(facts, policies, &Subject { is_template: false, ..subject.clone() }, true)?.findings,
+        true => {
+            judge(facts, policies, &Subject { is_template: false, account: None, ..subject.clone() }, true)?.findings
+        }
         false => decision.findings.clone(),
     };
     let mut pinned = Vec::new();
@@ -359,7 +386,7 @@ fn judge(
             Entry::Occupied(same) => same.into_mut(),
             Entry::Vacant(new) => new.insert(judge_image(facts, &selected, subject, image, to_be_pinned)?),
         };
-        decision.images.push(Judged { image: image.clone(), ..*judged });
+        decision.images.push(Judged { image: image.clone(), ..judged.clone() });
         decision.findings.extend(found.iter().map(|finding| Finding { image: image.clone(), ..finding.clone() }));
     }
     Ok(decision)
@@ -372,7 +399,7 @@ fn judge_image(
     image: &Image,
     to_be_pinned: bool,
 ) -> Result<(Judged, BTreeSet<Finding>), StorageError> {
-    let mut known = known(facts, &image.text, to_be_pinned)?;
+    let mut known = known(facts, subject, &image.text, to_be_pinned)?;
     let (mut needs_digest, mut block) = (false, None);
     if let Ok(known) = &mut known {
         block = facts.block(known)?;
@@ -400,12 +427,32 @@ fn judge_image(
         rule: None,
         reason: Reason::Blocked(how, block.reason.clone()),
     }));
-    Ok((Judged { image: image.clone(), digest, needs_digest }, found))
+    let exceptions = known.map(|known| exceptions(selected, subject, &known)).unwrap_or_default();
+    Ok((Judged { image: image.clone(), digest, needs_digest, exceptions }, found))
+}
+
+/// The names of the exceptions that apply to an image.
+fn exceptions(selected: &[&Policy], subject: &Subject, known: &Known) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    let level = if subject.is_template { Pin::Templates } else { Pin::Pods };
+    let is_left = known.digest.is_some()
+        && known.reference.digest.is_none()
+        && !is_pinned(selected.iter().copied(), subject, level);
+    for policy in selected {
+        for rule in policy.rules.iter() {
+            let lasting = exceptions_for(rule, known).filter(|exception| !exception.has_ended(known.now_ms));
+            names.extend(lasting.map(|exception| policy.name_of(rule, exception)));
+        }
+        let account = subject.account.as_ref().filter(|account| is_left && policy.leaves_unpinned(account));
+        names.extend(account.map(|account| format!("policy {}, unpinned for {account}", policy.name)));
+    }
+    names
 }
 
 /// Looks up an image.
 pub(super) fn known(
     facts: &dyn Facts,
+    subject: &Subject,
     text: &str,
     to_be_pinned: bool,
 ) -> Result<Result<Known, InvalidReference>, StorageError> {
@@ -449,6 +496,8 @@ pub(super) fn known(
         is_pinned,
         time_ms,
         proofs: BTreeMap::new(),
+        namespace: subject.namespace.clone(),
+        now_ms: subject.now_ms,
     }))
 }
 
@@ -479,41 +528,6 @@ fn findings(
         }));
     }
     found
-}
-
-/// What policies that are evaluated together say about the approval of an image. Nothing else in one policy affects
-/// another.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Approvals {
-    /// Whether a policy denies what is not approved.
-    is_needed: bool,
-    is_given: bool,
-    /// Whether the image would also be approved without its tag.
-    is_given_without_tag: bool,
-}
-
-impl Approvals {
-    /// Those of the enforced policies, which are evaluated together.
-    pub(super) fn enforced<'a>(policies: impl Iterator<Item = &'a Policy>, known: &Known) -> Self {
-        let enforced = policies.filter(|policy| policy.mode == Mode::Enforce);
-        enforced.fold(Self::default(), |approvals, policy| approvals.with(policy, known))
-    }
-
-    /// Those that count for a policy. One that is not enforced is evaluated as if it were, in addition to those that are.
-    pub(super) fn beside(self, policy: &Policy, known: &Known) -> Self {
-        if policy.mode == Mode::Enforce { self } else { self.with(policy, known) }
-    }
-
-    fn with(self, policy: &Policy, known: &Known) -> Self {
-        let approves = |tag| {
-            policy.rules.iter().any(|rule| matches!(rule.verb, CompiledVerb::Approve) && approved(rule, known, tag))
-        };
-        Self {
-            is_needed: self.is_needed || policy.default == Otherwise::Deny,
-            is_given: self.is_given || approves(known.proven_tag.as_ref()),
-            is_given_without_tag: self.is_given_without_tag || approves(None),
-        }
-    }
 }
 
 /// The effect of an objection; `None` if the policy ignores templates.
@@ -587,53 +601,6 @@ fn objections<'a>(
         found.push(Objection { rule: None, reason: Reason::NotApproved });
     }
     found
-}
-
-/// Whether a rule applies to an image.
-pub(super) fn applies(approvals: Approvals, rule: &CompiledRule, known: &Known) -> bool {
-    match rule.verb {
-        CompiledVerb::Approve => approved(rule, known, known.proven_tag.as_ref()),
-        CompiledVerb::Deny => objectionable(rule, known, deniable_tag(approvals, known)),
-        CompiledVerb::Require { .. } => objectionable(rule, known, required_tag(known)),
-    }
-}
-
-/// The tag that requirements consider. It needs no proof, which images of other registries often lack.
-fn required_tag(known: &Known) -> Option<&Tag> {
-    known
-        .reference
-        .tag
-        .as_ref()
-        .filter(|_| known.reference.digest.is_none() || !Bug::IgnoreTagBeforeDigest.is_planted())
-}
-
-/// The tag that denials consider. Before a digest it is only a label, unless the image owes its approval to it: what a
-/// tag approves, that tag must also be able to deny.
-fn deniable_tag(approvals: Approvals, known: &Known) -> Option<&Tag> {
-    let needs_tag = approvals.is_needed && !approvals.is_given_without_tag;
-    known.proven_tag.as_ref().filter(|_| known.reference.digest.is_none() || needs_tag)
-}
-
-/// Whether a denial or a requirement applies to an image with this tag, under any of its names.
-fn objectionable(rule: &CompiledRule, known: &Known, tag: Option<&Tag>) -> bool {
-    let is_named = |pattern: &Pattern| known.names().any(|name| pattern.matches_name(name));
-    // The digest that the tag points at counts, too, because it is what would run.
-    let is_about = |pattern: &Pattern| matches(pattern, tag, known.digest.as_ref());
-    rule.images.iter().any(|pattern| is_about(pattern) && is_named(pattern))
-}
-
-/// Whether an approval applies to an image with this tag. Only the name in the reference counts, because the same image
-/// under another name may come from another registry.
-fn approved(rule: &CompiledRule, known: &Known, tag: Option<&Tag>) -> bool {
-    // The tag may move before the image is pulled, so the digest only counts if it is part of the reference.
-    let digest = known.digest.as_ref().filter(|_| known.is_pinned);
-    let is_about = |pattern: &Pattern| matches(pattern, tag, digest);
-    rule.images.iter().any(|pattern| is_about(pattern) && pattern.matches_name(&known.name))
-}
-
-fn matches(pattern: &Pattern, tag: Option<&Tag>, digest: Option<&Digest>) -> bool {
-    pattern.tag.as_ref().is_none_or(|wanted| tag.is_some_and(|tag| wanted.is_match(tag.as_str())))
-        && pattern.digest.as_ref().is_none_or(|wanted| digest.is_some_and(|digest| wanted.is_match(digest.to_string())))
 }
 
 #[cfg(test)]

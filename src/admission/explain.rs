@@ -10,15 +10,17 @@ use utoipa::ToSchema;
 
 use super::Admission;
 pub(crate) use super::decide::Effect;
-use super::decide::{Approvals, Known, Reason, SEE_EXPLAIN, applies, decide_pod, known};
+use super::decide::{Approvals, Known, Reason, SEE_EXPLAIN, Subject, applies, decide_pod, exceptions_for, known};
 use super::hooks::Grounds;
 use super::lookups::Lookups;
 use super::state::AsOf;
 use crate::documents::demand::{APPROVAL, Demand};
+use crate::documents::identity::signer_for;
 use crate::documents::image_reference::without_scheme;
 use crate::documents::policy::{CompiledVerb, Mode, Policy};
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::signatures::search::{Attached, Unusable};
+use crate::signatures::search::Attached;
+use crate::signatures::{Statement, Unusable};
 use crate::timestamp::rfc3339;
 use crate::values::name;
 
@@ -54,6 +56,12 @@ pub(crate) struct Explanation {
     /// The signed statements that policies demand of the image. If they demand none, a signature by any signer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) demands: Vec<DemandExplanation>,
+    /// The exceptions that apply to the image.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) exceptions: Vec<String>,
+    /// Those that would apply, but have ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ended_exceptions: Vec<String>,
 }
 
 /// A signed statement that is demanded, and all signatures that were examined for it.
@@ -73,6 +81,9 @@ pub(crate) struct SignatureExplanation {
     pub(crate) summary: String,
     /// Why it does not count; null if it does.
     pub(crate) objection: Option<String>,
+    /// For a verified keyless signature by none of the signers, the lines of a signer document that would accept it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) signer: Option<Vec<String>>,
 }
 
 /// The result of one policy.
@@ -106,22 +117,31 @@ pub(crate) struct FindingExplanation {
     pub(crate) reason: String,
 }
 
-/// Explains whether an image may run in a pod of a namespace.
+/// Explains whether an image may run in a pod of a namespace. `account` is the ServiceAccount that creates the pod, as
+/// `NAMESPACE/NAME`.
 ///
 /// # Errors
-/// No namespace can have this name, or the state cannot be read.
+/// No namespace or ServiceAccount can have this name, or the state cannot be read.
 pub(crate) async fn explained(
     admission: &Arc<Admission>,
     namespace: String,
     image: String,
+    account: Option<String>,
 ) -> Result<Explanation, HttpError> {
+    if account.as_ref().is_some_and(|account| account.split('/').count() != 2) {
+        return Err(HttpError::bad_request(Code::Unsupported, "expected a ServiceAccount as NAMESPACE/NAME"));
+    }
     name::check_namespace(&namespace).map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
     let image = without_scheme(&image).to_owned();
     let asked = image.clone();
     let (lookups, is_stale) = Lookups::for_images(admission, |_| vec![asked], PATIENCE).await;
     let admission = admission.clone();
-    let explain =
-        move || admission.on_grounds(is_stale, &lookups, |grounds, state| explain(grounds, state, &namespace, &image));
+    let explain = move || {
+        admission.on_grounds(is_stale, &lookups, |grounds, state| {
+            let pod = Subject { account: account.clone(), ..Subject::pod(&namespace, &image, grounds.now_ms) };
+            explain(grounds, state, &pod, &image)
+        })
+    };
     Ok(blocking_http(explain).await?.0)
 }
 
@@ -129,13 +149,20 @@ pub(crate) async fn explained(
 ///
 /// # Errors
 /// The state cannot be read.
-fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, namespace: &str, text: &str) -> Result<Explanation, StorageError> {
+fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, pod: &Subject, text: &str) -> Result<Explanation, StorageError> {
     let Grounds { facts, policies, now_ms, .. } = *grounds;
-    let (decision, runs_as) = decide_pod(facts, policies, namespace, text, now_ms)?;
+    let (decision, runs_as) = decide_pod(facts, policies, pod.clone())?;
     let (blocks, findings): (Vec<_>, Vec<_>) =
         decision.findings.iter().partition(|finding| matches!(finding.reason, Reason::Blocked(..)));
-    let known = known(facts, text, false)?;
-    let selected = || policies.iter().filter(|policy| policy.selects(namespace));
+    let known = known(facts, pod, text, runs_as != text)?;
+    let selected = || policies.iter().filter(|policy| policy.selects(&pod.namespace));
+    let mut ended_exceptions = Vec::new();
+    for (policy, known) in selected().filter_map(|policy| Some((policy, known.as_ref().ok()?))) {
+        for rule in policy.rules.iter() {
+            let ended = exceptions_for(rule, known).filter(|exception| exception.has_ended(now_ms));
+            ended_exceptions.extend(ended.map(|exception| policy.name_of(rule, exception)));
+        }
+    }
     let enforced = known.as_ref().ok().map(|known| (known, Approvals::enforced(selected(), known)));
     let explain_rules = |policy: &Policy| {
         let beside = enforced.map(|(known, enforced)| (known, enforced.beside(policy, known)));
@@ -177,6 +204,8 @@ fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, namespace: &str, text: &str)
         repository: known.as_ref().ok().and_then(|known| Some(known.repository.as_ref()?.to_string())),
         digest: known.as_ref().ok().and_then(|known| Some(known.digest?.to_string())),
         runs_as: Some(runs_as),
+        exceptions: decision.images.iter().flat_map(|image| image.exceptions.clone()).collect(),
+        ended_exceptions,
         policies: selected().map(explain_policy).collect(),
         blocked: blocks.first().map(|finding| format!("{}: {}", finding.source(), finding.reason)),
         demands: known
@@ -193,45 +222,59 @@ fn demands(
 ) -> Result<Vec<DemandExplanation>, StorageError> {
     let signers = state.documents.signers.iter().map(|signer| signer.name.clone()).collect();
     let any = Demand { signers, kind: APPROVAL.to_owned(), max_age: None };
-    let unasked = (demands.is_empty() && !any.signers.is_empty()).then_some(&any);
+    let unasked = demands.is_empty().then_some(&any);
     let explain = |demand: &Demand| {
         let mut signatures = Vec::new();
-        state.any_signature(
-            image,
-            demand,
-            &state.documents.signers,
-            |repository, subject, Attached { manifest, statement }| {
-                let (summary, objection) = match statement {
-                    Ok(statement) => {
-                        let what = if statement.kind == APPROVAL {
-                            "signature".to_owned()
-                        } else {
-                            format!("attestation {:?}", statement.kind)
-                        };
-                        let of = if image.digest == Some(*subject) { "" } else { " of its index" };
-                        let by = if statement.signers.is_empty() {
-                            "an unknown key".to_owned()
-                        } else {
-                            statement.signers.join(" and ")
-                        };
-                        let when = statement
-                            .time_ms
-                            .map_or_else(String::new, |time_ms| format!(", made at {}", rfc3339(time_ms)));
-                        (format!("{what}{of} by {by}{when}"), statement.check(subject, demand, now_ms).err())
-                    }
-                    Err(Unusable::Invalid(reason) | Unusable::Unread(reason)) => {
-                        ("not verified".to_owned(), Some(reason))
-                    }
-                };
-                signatures.push(SignatureExplanation {
-                    manifest: format!("{repository}@{manifest}"),
-                    summary,
-                    objection,
-                });
-                false
-            },
-        )?;
-        Ok(DemandExplanation { demand: demand.to_string(), signatures })
+        state.any_signature(image, demand, &state.documents.signers, |repository, subject, attached| {
+            let Attached { manifest, statement } = attached;
+            let (summary, objection, signer) = match statement {
+                Ok(statement) => (
+                    summary(&statement, image.digest == Some(*subject)),
+                    statement.check(subject, demand, now_ms).err().map(|cause| cause.reason),
+                    missing_signer(&statement).filter(|_| statement.subjects.contains(subject)),
+                ),
+                Err(Unusable::Invalid(reason) | Unusable::Unread(reason)) => {
+                    ("not verified".to_owned(), Some(reason), None)
+                }
+            };
+            signatures.push(SignatureExplanation {
+                manifest: format!("{repository}@{manifest}"),
+                summary,
+                objection,
+                signer,
+            });
+            false
+        })?;
+        let is_of_interest = !demand.signers.is_empty() || !signatures.is_empty();
+        Ok(is_of_interest.then(|| DemandExplanation { demand: demand.to_string(), signatures }))
     };
-    demands.into_iter().chain(unasked).map(explain).collect()
+    demands.into_iter().chain(unasked).map(explain).filter_map(Result::transpose).collect()
+}
+
+/// What a statement is, who made it and when. `is_own` says that it is attached to the image, and not to its index.
+fn summary(statement: &Statement, is_own: bool) -> String {
+    let what =
+        if statement.kind == APPROVAL { "signature".to_owned() } else { format!("attestation {:?}", statement.kind) };
+    let of = if is_own { "" } else { " of its index" };
+    let signers = statement.signers.join(" and ");
+    let by = match &statement.certificate {
+        None if signers.is_empty() => "by an unknown key".to_owned(),
+        Some(it) if statement.is_certified() && signers.is_empty() => {
+            format!("by {} (issuer {})", it.identity, it.issuer)
+        }
+        Some(it) if statement.is_certified() => format!("by {signers} as {} (issuer {})", it.identity, it.issuer),
+        Some(it) if signers.is_empty() => format!("that claims to be by {} (issuer {})", it.identity, it.issuer),
+        _ => format!("by {signers}"),
+    };
+    let when = statement.made_ms().map_or_else(String::new, |time_ms| format!(", made at {}", rfc3339(time_ms)));
+    format!("{what}{of} {by}{when}")
+}
+
+/// The document that would accept a keyless statement that no signer has made.
+fn missing_signer(statement: &Statement) -> Option<Vec<String>> {
+    let certificate =
+        statement.certificate.as_ref().filter(|_| statement.is_certified() && statement.signers.is_empty())?;
+    let root = statement.mismatches.first().filter(|_| statement.has_own_root);
+    let root = root.map(|(name, _)| format!("root: …  # as in the signer {name}"));
+    Some(signer_for(certificate).lines().map(str::to_owned).chain(root).collect())
 }

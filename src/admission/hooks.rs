@@ -79,6 +79,7 @@ pub(crate) fn answer(webhook: Webhook, grounds: &Grounds<'_>, body: &[u8]) -> Re
         namespace: request.namespace.unwrap_or_default(),
         is_template: review.is_template,
         now_ms: grounds.now_ms,
+        account: request.user_info.service_account(),
         images: review.images,
     };
     // An object without images to check is always allowed.

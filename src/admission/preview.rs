@@ -1,18 +1,22 @@
 //! Decides about many images at once, for operators: which would be refused now, or with other documents.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::{DocumentName, WholeState as _};
+use flotilla_storage::StorageError;
 
 use super::Admission;
-use super::decide::{Effect, decide_pod};
+use super::decide::{Decision, Effect, Reason, Subject, decide_pod};
 use super::lookups::Lookups;
 use super::standing::Standing;
 use super::state::AsOf;
 use crate::documents::Document;
 use crate::documents::images::ImageRules;
+use crate::documents::policy::{Mode, Policy};
 use crate::http::error::{Code, HttpError, blocking_http};
+use crate::timestamp;
 
 /// How long all decisions together wait for signatures, and for the tags of upstreams.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -37,6 +41,55 @@ pub(crate) struct PodVerdict {
     pub(crate) is_pinned: bool,
     /// Whether this registry knows the digest of its image.
     is_resolved: bool,
+    /// The exceptions that apply to it.
+    pub(crate) exceptions: BTreeSet<String>,
+    /// Why it would soon be refused, because an attestation expires. Only known with [`Assumption::Offline`].
+    pub(crate) expiring: Option<String>,
+}
+
+impl PodVerdict {
+    fn of(facts: &AsOf<'_>, pod: Subject, looks_ahead: bool) -> Result<Self, StorageError> {
+        let policies = &facts.documents.policies;
+        let (decision, runs_as) = decide_pod(facts, policies, pod.clone())?;
+        let mut expiring = None;
+        if looks_ahead && decision.is_allowed() {
+            facts.looks_ahead.set(true);
+            let later = decide_pod(facts, policies, pod);
+            facts.looks_ahead.set(false);
+            expiring = expiry(policies, &later?.0);
+        }
+        let denial = decision.findings.iter().find(|finding| finding.effect == Effect::Deny);
+        Ok(Self {
+            refusal: denial.map(|finding| format!("{}: {}", finding.source(), finding.reason.in_short())),
+            is_pinned: runs_as.contains('@'),
+            is_resolved: decision.images.iter().all(|image| image.digest.is_some()),
+            exceptions: decision.images.into_iter().flat_map(|image| image.exceptions).collect(),
+            expiring,
+        })
+    }
+}
+
+/// What expires, according to a decision that looks ahead on an image that is admitted now.
+fn expiry(policies: &[Policy], later: &Decision) -> Option<String> {
+    let denial = later.findings.iter().find(|finding| finding.effect == Effect::Deny)?;
+    let policy = policies.iter().find(|policy| policy.name == denial.policy)?;
+    let demand = match &denial.reason {
+        Reason::Unsigned(demand, _) => demand,
+        // For a cached image, the upstream may have a newer one.
+        _ => policy
+            .rules
+            .iter()
+            .filter(|rule| Some(&rule.name) == denial.rule.as_ref())
+            .flat_map(|rule| rule.demands())
+            .last()?,
+    };
+    Some(format!("its {demand} expires within {} (policy {})", timestamp::duration(demand.notice()), policy.name))
+}
+
+/// Whether a policy denies images once their attestations are too old.
+pub(crate) fn limits_age(policy: &Policy) -> bool {
+    let mut demands = policy.rules.iter().flat_map(|rule| rule.demands());
+    policy.mode == Mode::Enforce && demands.any(|demand| demand.max_age.is_some())
 }
 
 impl Admission {
@@ -47,6 +100,15 @@ impl Admission {
     pub(crate) async fn image_rules(self: &Arc<Self>) -> Result<Arc<ImageRules>, HttpError> {
         let admission = self.clone();
         blocking_http(move || admission.decidable().map(|standing| standing.documents.rules)).await
+    }
+
+    /// The policies in force.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub(crate) async fn policies(self: &Arc<Self>) -> Result<Arc<Vec<Policy>>, HttpError> {
+        let admission = self.clone();
+        blocking_http(move || admission.decidable().map(|standing| standing.documents.policies)).await
     }
 
     /// The verdict on a new pod with each image.
@@ -88,17 +150,12 @@ impl Admission {
                         changed.map_err(|invalid| HttpError::bad_request(Code::Unsupported, invalid.to_string()))?;
                 }
                 let facts = AsOf::new(admission.consensus.registry().clone(), documents, revision, &lookups);
+                let looks_ahead =
+                    matches!(assumption, Assumption::Offline) && facts.documents.policies.iter().any(limits_age);
                 let verdict = |(namespace, image): &Placed| {
-                    let (decision, runs_as) =
-                        decide_pod(&facts, &facts.documents.policies, namespace, image, admission.consensus.now_ms())?;
-                    let denial = decision.findings.iter().find(|finding| finding.effect == Effect::Deny);
-                    Ok(PodVerdict {
-                        refusal: denial.map(|finding| format!("{}: {}", finding.source(), finding.reason.in_short())),
-                        is_pinned: runs_as.contains('@'),
-                        is_resolved: decision.images.iter().all(|image| image.digest.is_some()),
-                    })
+                    PodVerdict::of(&facts, Subject::pod(namespace, image, admission.consensus.now_ms()), looks_ahead)
                 };
-                let verdicts = images.iter().map(verdict).collect::<Result<_, HttpError>>()?;
+                let verdicts = images.iter().map(verdict).collect::<Result<_, _>>()?;
                 // Each signature is asked for once, and only until the deadline.
                 if !lookups.take_fetched() || lookups.is_late() {
                     return Ok::<_, HttpError>(verdicts);

@@ -95,6 +95,14 @@ pub(crate) struct UserInfo {
     pub(crate) username: Option<String>,
 }
 
+impl UserInfo {
+    /// `NAMESPACE/NAME`, if the user is a ServiceAccount.
+    pub(crate) fn service_account(&self) -> Option<String> {
+        let (namespace, name) = self.username.as_ref()?.strip_prefix("system:serviceaccount:")?.split_once(':')?;
+        Some(format!("{namespace}/{name}"))
+    }
+}
+
 /// Why a request is invalid.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Unreadable {

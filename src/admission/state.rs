@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_raft::{Changed, Place, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
@@ -14,8 +15,8 @@ use crate::documents::demand::Demand;
 use crate::documents::images::ImageRules;
 use crate::documents::signer::Signer;
 use crate::image::ImageGraph;
-use crate::signatures::Proof;
-use crate::signatures::search::{Attached, SignatureSearch, Unusable};
+use crate::signatures::search::{Attached, SignatureSearch};
+use crate::signatures::{Cause, Proof, Shortfall, Unusable};
 
 /// How many changes during a decision are examined. With more, it is made again.
 const CHANGES_MAX: usize = 1000;
@@ -28,11 +29,13 @@ pub(crate) struct AsOf<'a> {
     lookups: &'a Lookups,
     /// Whether a signed statement was not found.
     has_missed: Cell<bool>,
+    /// Whether attestations that [expire soon](Demand::notice) count as expired.
+    pub(super) looks_ahead: Cell<bool>,
 }
 
 impl<'a> AsOf<'a> {
     pub(super) fn new(registry: Registry, documents: Compiled, revision: u64, lookups: &'a Lookups) -> Self {
-        Self { registry, documents, revision, lookups, has_missed: Cell::new(false) }
+        Self { registry, documents, revision, lookups, has_missed: Cell::new(false), looks_ahead: Cell::new(false) }
     }
 
     /// Whether a statement that was not found may have existed at this revision, or has been fetched since. The state only
@@ -48,7 +51,7 @@ impl<'a> AsOf<'a> {
 
     /// Calls `is_enough` for each signature that may concern an image, with its repository and the manifest that it is attached
     /// to: the image, or an index that lists it. Returns whether it ever was. `demand` says where else to look, and what to read
-    /// first. The keys of these `signers` are tried.
+    /// first. These `signers` are tried.
     pub(super) fn any_signature(
         &self,
         image: &Known,
@@ -178,16 +181,23 @@ impl Facts for AsOf<'_> {
     }
 
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {
-        let (signers, mut unread, mut objection) = (self.signers_of(demand), None, None);
+        let (signers, mut unread, mut objection) = (self.signers_of(demand), None, None::<Cause>);
+        let notice = if self.looks_ahead.get() { demand.notice() } else { Duration::ZERO };
+        let demand = &Demand { max_age: demand.max_age.map(|age| age - notice), ..demand.clone() };
+        let mut object = |cause: Cause| {
+            if objection.as_ref().is_none_or(|first| first.shortfall < cause.shortfall) {
+                objection = Some(cause);
+            }
+        };
         let is_found = self.any_signature(image, demand, &signers, |_, subject, attached| {
             match attached.statement {
                 Ok(statement) => match statement.check(subject, demand, now_ms) {
                     Ok(()) => return true,
-                    Err(reason) if statement.kind == demand.kind => drop(objection.get_or_insert(reason)),
+                    Err(cause) if statement.kind == demand.kind => object(cause),
                     Err(_) => {}
                 },
                 Err(Unusable::Unread(reason)) => drop(unread.get_or_insert(reason)),
-                Err(Unusable::Invalid(reason)) => drop(objection.get_or_insert(reason)),
+                Err(Unusable::Invalid(reason)) => object(Shortfall::Unsigned.because(reason)),
             }
             false
         })?;
@@ -205,11 +215,17 @@ impl Facts for AsOf<'_> {
             failed = self.lookups.fetch_signatures(repository, *subject).err().or(failed.take());
             Ok(false)
         })?;
+        let unknown = |reason: String| Some(Shortfall::UnknownImage.because(reason));
         let cause = match (&image.repository, image.digest, objection) {
-            _ if signers.is_empty() => Some("no such signer exists".to_owned()),
-            (_, _, Some(objection)) => Some(format!("one does not count, because {objection}")),
-            (None, ..) => Some(format!("{} is neither an upstream nor in registry_names", image.reference.registry)),
-            (Some(repository), None, _) => Some(format!("{repository} has no such tag")),
+            _ if signers.is_empty() => Some(Shortfall::Unsigned.because("no such signer exists")),
+            (_, _, Some(Cause { shortfall, reason })) => {
+                Some(shortfall.because(format!("one does not count, because {reason}")))
+            }
+            (None, ..) => unknown(format!("{} is neither an upstream nor in registry_names", image.reference.registry)),
+            (Some(repository), None, _) => unknown(format!("{repository} has no such tag")),
+            (Some(repository), Some(digest), _) if self.manifest(repository, &digest)?.is_none() => {
+                unknown(format!("{repository} has no such digest"))
+            }
             _ => None,
         };
         Ok(failed.or(unread).map_or(Proof::Missing(cause), Proof::Undecided))

@@ -14,6 +14,7 @@ use crate::node::Node;
     params(
         ("image" = String, Query, description = "The image, written as in a pod"),
         ("namespace" = String, Query),
+        ("service_account" = Option<String>, Query, description = "The ServiceAccount that creates the pod, as `NAMESPACE/NAME`"),
     ),
     responses((status = 200, body = Explanation, description = "The decision and its reasons"))
 )]
@@ -24,6 +25,6 @@ pub(crate) async fn explain_image(node: web::Data<Node>, request: HttpRequest) -
         query(&request, name).map(|text| text.into_owned()).ok_or_else(missing)
     };
     let (image, namespace) = (wanted("image")?, wanted("namespace")?);
-    let explanation = explained(&node.admission, namespace, image).await?;
+    let explanation = explained(&node.admission, namespace, image, wanted("service_account").ok()).await?;
     Ok(at_revision(explanation.revision, Freshness::Current, &explanation))
 }

@@ -96,13 +96,15 @@ fn text(found: &RunningImages) -> String {
     let mut table = table(["image", "pods", "source", "stored", "pulled here", "admitted", ""]);
     for one in &found.images {
         let answers = [one.missing.is_none(), one.pulled_here, one.refusal.is_none()].map(word);
-        let notes =
-            Vec::from_iter(one.alarm().into_iter().chain(Some(one.obstacles()).filter(|text| !text.is_empty())));
+        let notes = Vec::from_iter(
+            one.alarm().into_iter().chain(Some(one.obstacles()).filter(|text| !text.is_empty())).chain(one.remarks()),
+        );
         table.add_row(
             [&*one.image, &one.pods.to_string(), one.origin()].into_iter().chain(answers).chain([&*notes.join("; ")]),
         );
     }
     let can_fetch = found.images.iter().any(|one| one.can_be_fetched() && one.missing.is_some());
     let advice = if can_fetch { "`flotilla running --fetch` stores what is missing of cached images.\n" } else { "" };
-    format!("{}\n{advice}{}", table.trim_fmt(), found.summary())
+    let unused = String::from_iter(found.unused_exceptions.iter().map(|name| format!("No image needs {name}.\n")));
+    format!("{}\n{advice}{unused}{}", table.trim_fmt(), found.summary())
 }

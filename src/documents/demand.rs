@@ -14,6 +14,9 @@ use crate::values::duration;
 /// The type of statement that `cosign sign` makes. Only this one approves an image: CI signs failed scans with the same key.
 pub(crate) const APPROVAL: &str = "https://sigstore.dev/cosign/sign/v1";
 
+/// The earliest warning before an attestation becomes too old.
+const NOTICE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
 /// The types for which `cosign attest --type` has short names.
 const SHORT_NAMES: [(&str, &str); 10] = [
     ("vuln", "https://cosign.sigstore.dev/attestation/vuln/v1"),
@@ -40,7 +43,8 @@ pub(crate) struct Attested {
     /// One of these signers must have signed the statement.
     #[cfg_attr(test, schema(value_type = Vec<stand_ins::Name>, min_items = 1))]
     by: Vec<String>,
-    /// The maximum age of the statement, measured from the timestamp inside it.
+    /// The maximum age of the statement, measured from the timestamp inside it, or else from the verified time of
+    /// its keyless signature.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<stand_ins::DurationText>))]
     max_age: Option<String>,
@@ -56,6 +60,11 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
+    /// How long before an attestation becomes too old operators are warned.
+    pub(crate) fn notice(&self) -> Duration {
+        self.max_age.map_or(Duration::ZERO, |age| (age / 4).min(NOTICE_MAX))
+    }
+
     /// Reads the requirement `signed`.
     ///
     /// # Errors
@@ -95,6 +104,11 @@ pub(crate) fn statement_type(text: &str) -> Result<String, String> {
     }
 }
 
+/// The short name of a type of statement, or else its URI.
+pub(crate) fn short_type(uri: &str) -> &str {
+    SHORT_NAMES.iter().find(|(_, long)| *long == uri).map_or(uri, |(short, _)| short)
+}
+
 fn names(field: &str, signers: Vec<String>) -> Result<Vec<String>, String> {
     match signers.iter().find(|name| format!("signer/{name}").parse::<DocumentName>().is_err()) {
         Some(odd) => Err(format!("{field}: {odd:.60} cannot be the name of a signer")),
@@ -109,7 +123,9 @@ impl fmt::Display for Demand {
             APPROVAL => out.write_str("signature")?,
             kind => write!(out, "attestation of type {kind}")?,
         }
-        write!(out, " by {}", self.signers.join(" or "))?;
+        if !self.signers.is_empty() {
+            write!(out, " by {}", self.signers.join(" or "))?;
+        }
         self.max_age.map_or(Ok(()), |age| write!(out, " from the last {}", timestamp::duration(age)))
     }
 }

@@ -14,9 +14,12 @@ pub(crate) mod authorities;
 pub(crate) mod block;
 pub(crate) mod delegation;
 pub(crate) mod demand;
+pub(crate) mod exception;
 pub(crate) mod files;
 pub(crate) mod former_tag;
 pub(crate) mod hook;
+pub(crate) mod identity;
+pub(crate) mod image_pattern;
 pub(crate) mod image_reference;
 pub(crate) mod images;
 pub(crate) mod in_force;
@@ -49,6 +52,7 @@ use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentName, le
 use flotilla_storage::Digest;
 use serde::Deserialize;
 
+use crate::values::public_key::PublicKey;
 use access::AccessRules;
 use account::{Robot, User};
 use block::Block;
@@ -166,7 +170,7 @@ impl Document {
             Kind::Policy => {
                 let policy = Policy::read(padded, 0, is_new).map_err(|invalid| at("policy", &invalid))?;
                 references.clients = policy.signers();
-                level = if references.clients.is_empty() { level } else { level::BLOCKS };
+                level = policy.level();
                 (format!("policy/{}", policy.name), None)
             }
             Kind::Block => {
@@ -181,8 +185,8 @@ impl Document {
                 references
                     .repositories
                     .extend(signer.repository.iter().map(|name| ("repository".into(), name.to_string())));
-                flaw = signer.key.flaw().map(|flaw| format!("key: {flaw}"));
-                level = if signer.key.is_ed25519() { level::ED25519_SIGNERS } else { level::BLOCKS };
+                flaw = signer.key().and_then(PublicKey::flaw).map(|flaw| format!("key: {flaw}"));
+                level = signer.level();
                 (format!("signer/{}", signer.name), None)
             }
             Kind::Access => {

@@ -3,21 +3,20 @@
 use std::fmt;
 use std::sync::Arc;
 
+use flotilla_raft::level;
 use flotilla_raft::rules::{GlobMatcher, glob};
-use flotilla_storage::Digest;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::demand::{Attested, Demand};
-use super::image_reference::{lone_digest, misread_digest};
+use super::exception::{Exception, WrittenException};
+use super::image_pattern::{Pattern, namespace};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::duration;
-use crate::values::name::check_no_scheme;
-use crate::values::patterns::{self, Names, check_stars};
-use crate::values::registry_host::{self, DOCKER_HUB};
+use crate::values::patterns::compile_pattern;
 use crate::values::syntax::or_empty;
 
 /// The maximum number of rules and namespaces in a policy, and of patterns in a rule.
@@ -52,6 +51,10 @@ pub(super) struct ImagePolicy {
     #[serde(default)]
     #[cfg_attr(test, schema(default = Pin::default))]
     pin: Pin,
+    /// The ServiceAccounts whose pods and workloads this policy does not pin, as `NAMESPACE/NAME`. Both parts are globs. This
+    /// is for operators that restart a pod if its image is not exactly what they wrote.
+    #[cfg_attr(test, schema(value_type = Option<Vec<stand_ins::Glob>>))]
+    unpinned: Option<Vec<String>>,
     /// What an enforced policy does if it objects to the pod template of a Deployment, Job or other workload. The pods
     /// themselves are checked in any case.
     #[serde(default)]
@@ -122,6 +125,9 @@ pub(crate) struct Rule {
     /// What the rule does: `deny` these images, `approve` them, or `require` something of them. Meeting a requirement
     /// does not approve an image.
     pub(crate) verb: Verb,
+    /// The images and namespaces that the rule leaves out. Other rules and blocks still apply to them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    except: Option<Vec<WrittenException>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,7 +175,11 @@ pub(crate) struct Policy {
     pub(crate) pin: Pin,
     pub(crate) templates: Templates,
     pub(crate) rules: Arc<[CompiledRule]>,
+    /// The ServiceAccounts whose objects it does not pin, as patterns for `NAMESPACE/NAME`.
+    pub(crate) unpinned: Arc<[GlobMatcher]>,
     namespaces: Arc<[GlobMatcher]>,
+    /// Whether it has `unpinned` or `except`. Releases before 0.14 cannot read these, even if they are empty.
+    has_exception_fields: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -177,6 +187,7 @@ pub(crate) struct CompiledRule {
     pub(crate) name: String,
     pub(crate) images: Vec<Pattern>,
     pub(crate) verb: CompiledVerb,
+    pub(crate) exceptions: Vec<Exception>,
 }
 
 #[derive(Debug, Clone)]
@@ -184,14 +195,6 @@ pub(crate) enum CompiledVerb {
     Deny,
     Approve,
     Require { exists: bool, digest: bool, immutable_tag: bool, max_age_ms: Option<u64>, demands: Vec<Demand> },
-}
-
-/// A pattern that selects images.
-#[derive(Debug, Clone)]
-pub(crate) struct Pattern {
-    name: GlobMatcher,
-    pub(crate) tag: Option<GlobMatcher>,
-    pub(crate) digest: Option<GlobMatcher>,
 }
 
 impl Policy {
@@ -222,6 +225,13 @@ impl Policy {
                 namespace(pattern, is_new).map_err(|error| refused(format_args!("namespaces[{number}]"), error))
             })
             .collect::<Result<_, _>>()?;
+        let has_exception_fields = policy.unpinned.is_some() || policy.rules.iter().any(|rule| rule.except.is_some());
+        let unpinned = policy.unpinned.unwrap_or_default();
+        at_most(unpinned.len(), "unpinned")?;
+        let unpinned = unpinned.iter().enumerate().map(|(number, pattern)| {
+            service_accounts(pattern).map_err(|error| refused(format_args!("unpinned[{number}]"), error))
+        });
+        let unpinned = unpinned.collect::<Result<_, _>>()?;
         let rules = policy.rules.into_iter().enumerate();
         Ok(Self {
             name: policy.name,
@@ -231,6 +241,8 @@ impl Policy {
             pin: policy.pin,
             templates: policy.templates,
             rules: rules.map(|(number, rule)| CompiledRule::new(number, rule, is_new)).collect::<Result<_, _>>()?,
+            unpinned,
+            has_exception_fields,
             namespaces,
         })
     }
@@ -250,7 +262,8 @@ impl Policy {
             reach.namespaces.iter().map(|pattern| namespace(pattern, false).unwrap_or_else(|_| all.clone()));
         let rule = CompiledRule {
             name: "this release cannot read the policy".to_owned(),
-            images: vec![Pattern { name: all.clone(), tag: None, digest: None }],
+            images: vec![Pattern::all()],
+            exceptions: Vec::new(),
             verb: CompiledVerb::Deny,
         };
         Self {
@@ -261,6 +274,8 @@ impl Policy {
             pin: Pin::Off,
             templates: Templates::Enforce,
             rules: [rule].into(),
+            unpinned: [].into(),
+            has_exception_fields: false,
             namespaces: namespaces.collect(),
         }
     }
@@ -272,6 +287,32 @@ impl Policy {
             signers.map(|signer| (rule.name.clone(), format!("signer:{signer}"))).collect::<Vec<_>>()
         };
         self.rules.iter().flat_map(of_rule).collect()
+    }
+
+    /// The level of the state from which on all nodes understand it.
+    pub(super) fn level(&self) -> u32 {
+        if self.has_exception_fields {
+            level::EXCEPTIONS
+        } else if self.signers().is_empty() {
+            level::FIRST
+        } else {
+            level::BLOCKS
+        }
+    }
+
+    /// The exceptions of all rules, each after its rule.
+    pub(crate) fn exceptions(&self) -> impl Iterator<Item = (&CompiledRule, &Exception)> {
+        self.rules.iter().flat_map(|rule| rule.exceptions.iter().map(move |exception| (rule, exception)))
+    }
+
+    /// The name of one of its exceptions in reports.
+    pub(crate) fn name_of(&self, rule: &CompiledRule, exception: &Exception) -> String {
+        format!("policy {}, rule {}, {exception}", self.name, rule.name)
+    }
+
+    /// Whether it leaves the objects of a ServiceAccount (`NAMESPACE/NAME`) as they are written.
+    pub(crate) fn leaves_unpinned(&self, account: &str) -> bool {
+        self.unpinned.iter().any(|pattern| pattern.is_match(account))
     }
 
     pub(crate) fn selects(&self, namespace: &str) -> bool {
@@ -329,121 +370,29 @@ impl CompiledRule {
                 format_args!("must be a single line of at most {NAME_MAX} characters"),
             ));
         }
-        Ok(Self { name: name.unwrap_or(place), images, verb })
+        let except = rule.except.unwrap_or_default();
+        at_most(except.len(), format_args!("{place}.except"))?;
+        let exceptions = except.into_iter().enumerate();
+        let exceptions = exceptions.map(|(number, written)| Exception::new(number, written, is_new));
+        let exceptions =
+            exceptions.collect::<Result<_, _>>().map_err(|error| InvalidDocument(format!("{place}.{error}")))?;
+        Ok(Self { name: name.unwrap_or(place), images, verb, exceptions })
     }
 }
 
-impl Pattern {
-    /// Reads `NAME[:TAG][@DIGEST]`.
-    fn parse(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
-        check_no_scheme(text).map_err(|reason| InvalidDocument(format!("{text:?} would match nothing: {reason}")))?;
-        if is_new {
-            check_digest(text).map_err(|reason| InvalidDocument(format!("{text:?} would match nothing: {reason}")))?;
-        }
-        let (rest, digest) = match text.split_once('@') {
-            Some((rest, digest)) => (rest, Some(digest)),
-            None => (text, None),
-        };
-        // A colon before the last slash separates a port, and one within brackets at the beginning is part of an IPv6
-        // address.
-        let is_tags = |(name, tag): &(&str, &str)| !tag.contains('/') && (!name.starts_with('[') || name.contains(']'));
-        let (name, tag) = match rest.rsplit_once(':').filter(is_tags) {
-            Some((name, tag)) => (name, Some(tag)),
-            None => (rest, None),
-        };
-        if [Some(name), tag, digest].contains(&Some("")) {
-            return Err(InvalidDocument(format!("{text:?} has an empty part")));
-        }
-        check_name(name).map_err(|reason| InvalidDocument(format!("{text:?} would match nothing: {reason}")))?;
-        let is_digest = |text: &str| is_pattern(text) || text.parse::<Digest>().is_ok();
-        if digest.is_some_and(|digest| !is_digest(digest)) {
-            return Err(InvalidDocument(format!("{text:?} would match nothing: the part after @ is not a digest")));
-        }
-        if is_new {
-            // The brackets of an IPv6 address are not a character class.
-            let path = name.strip_prefix('[').and_then(|name| name.split_once(']')).map_or(name, |(_, path)| path);
-            patterns::check(Names::Images, path).map_err(InvalidDocument)?;
-            tag.map_or(Ok(()), |tag| patterns::check(Names::Tags, tag)).map_err(InvalidDocument)?;
-        }
-        let name = match name.strip_prefix('[').and_then(|name| name.split_once(']')) {
-            Some((address, rest)) => format!("\\[{address}\\]{rest}"),
-            None => name.to_owned(),
-        };
-        let compiled = |pattern: &str| glob(pattern).map_err(|error| InvalidDocument(error.to_string()));
-        Ok(Self {
-            name: compiled(&name)?,
-            tag: tag.map(compiled).transpose()?,
-            digest: digest.map(compiled).transpose()?,
-        })
-    }
-
-    /// Whether the pattern matches this name (`REGISTRY/REPOSITORY`), for at least some tags or digests.
-    pub(crate) fn matches_name(&self, name: &str) -> bool {
-        self.name.is_match(name)
-    }
-}
-
-/// Whether a text contains wildcards.
-fn is_pattern(text: &str) -> bool {
-    text.contains(['*', '?', '[', '{'])
-}
-
-/// Checks that a pattern has its digest after the `@`, and that a digest can begin like it.
-fn check_digest(pattern: &str) -> Result<(), String> {
-    if let Some(digest) = lone_digest(misread_digest(pattern).unwrap_or(pattern)) {
-        return Err(format!("write \"**@{digest}\" for this digest under any name"));
-    }
-    let Some((_, digest)) = pattern.split_once('@').filter(|(_, digest)| is_pattern(digest)) else { return Ok(()) };
-    let start = digest.split(['*', '?', '[', '{', '\\']).next().unwrap_or_default();
-    let is_digits = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let fits = |prefix: &str| prefix.starts_with(start) || start.strip_prefix(prefix).is_some_and(is_digits);
-    if fits("sha256:") || fits("sha512:") {
-        return Ok(());
-    }
-    Err("a digest is sha256: or sha512:, followed by hexadecimal digits in lower case".to_owned())
-}
-
-/// Checks whether the full name of any image could match a pattern.
-fn check_name(name: &str) -> Result<(), String> {
-    let (host, path) = name.split_once('/').map_or((name, None), |(host, path)| (host, Some(path)));
-    let is_bracketed = host.starts_with('[') && host.contains(']');
-    let may_be_host = host == "localhost" || is_pattern(host) || host.contains(['.', ':']);
-    if !may_be_host || (path.is_none() && !name.contains("**")) {
-        return Err("a name must begin with its registry, as in docker.io/library/nginx or **/nginx".into());
-    }
-    if path.is_some_and(|path| path.chars().any(|letter| letter.is_ascii_uppercase())) {
-        return Err("names of repositories must be in lower case".into());
-    }
-    if path.is_some_and(|path| path.contains(':')) {
-        return Err("the name of a repository cannot contain a colon".into());
-    }
-    check_stars(name)?;
-    if is_pattern(host) && !is_bracketed {
-        return Ok(());
-    }
-    let canonical = registry_host::registry_of(host).map_err(|invalid| invalid.to_string())?;
-    if canonical != host {
-        return Err(format!("write {host} as {canonical}"));
-    }
-    match path {
-        Some(path) if host == DOCKER_HUB && !path.contains('/') && !path.contains("**") => {
-            Err(format!("write {name} as {DOCKER_HUB}/library/{path}"))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Compiles a pattern for the names of namespaces (RFC 1123 labels).
-fn namespace(pattern: &str, is_new: bool) -> Result<GlobMatcher, String> {
-    let may_be = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "-*?[]{},!".contains(letter);
-    match pattern.chars().all(may_be) && !pattern.is_empty() {
-        true => {
-            if is_new {
-                patterns::check(Names::Namespaces, pattern)?;
+/// Compiles a pattern for ServiceAccounts.
+fn service_accounts(pattern: &str) -> Result<GlobMatcher, String> {
+    let short = pattern.trim_start_matches("system:").trim_start_matches("serviceaccount:").replace(':', "/");
+    match short.split_once('/').filter(|(_, name)| !name.contains('/')) {
+        None => Err("expected NAMESPACE/NAME of a ServiceAccount, such as cnpg-system/cnpg-manager".to_owned()),
+        Some(_) if short != pattern => Err(format!("write {short}")),
+        Some((first, name)) => {
+            namespace(first, true)?;
+            if name.is_empty() || name.contains(|letter: char| letter.is_uppercase() || letter.is_whitespace()) {
+                return Err(format!("{pattern:?} would match nothing: a name has lower-case letters, digits, - and ."));
             }
-            glob(pattern).map_err(|error| error.to_string())
+            compile_pattern(pattern)
         }
-        false => Err(format!("{pattern:?} would match nothing: namespaces have lower-case letters, digits and -")),
     }
 }
 
@@ -476,21 +425,6 @@ mod tests {
     }
 
     #[test]
-    fn a_class_of_characters_in_a_tag_is_one() {
-        for (pattern, name, tag) in [
-            ("docker.io/library/nginx:1.[0-9]*", "docker.io/library/nginx", "1.2"),
-            ("**:[0-9]*", "reg.example/app", "7"),
-            ("[::1]:5000/app:v[0-9]", "[::1]:5000/app", "v1"),
-        ] {
-            let pattern = Pattern::parse(pattern, true).unwrap();
-            assert!(pattern.matches_name(name), "{name}");
-            assert!(pattern.tag.unwrap().is_match(tag), "{tag}");
-        }
-        let port = Pattern::parse("[::1]:5000/app", true).unwrap();
-        assert!(port.matches_name("[::1]:5000/app") && port.tag.is_none());
-    }
-
-    #[test]
     fn what_is_not_understood_is_refused_with_its_place() {
         let rules = |rules: &str| format!("kind: policy\nname: a\nmode: warn\ndefault: deny\nrules:\n{rules}");
         for (document, said) in [
@@ -511,6 +445,12 @@ mod tests {
             (rules("- images: ['**']\n  verb: {require: {}}\n"), "rules[0].verb.require"),
             (rules("- images: ['**']\n  verb: {require: {max_age: soon}}\n"), "max_age"),
             (rules("- images: ['**']\n  verb: {require: {exist: true}}\n"), "exist"),
+            (rules("- {images: ['**'], verb: deny, except: [{reason: why}]}\n"), "rules[0].except[0]: name the"),
+            (rules("- {images: ['**'], verb: deny, except: [{images: [nginx]}]}\n"), "except[0].images[0]"),
+            (rules("- {images: ['**'], verb: deny, except: [{namespaces: [a], images: }]}\n"), "images: must have 1 to"),
+            (rules("- {images: ['**'], verb: deny, except: [{namespaces: [a], until: 7d}]}\n"), "until: expected a date"),
+            (rules("unpinned: [cnpg]\n"), "unpinned[0]: expected NAMESPACE/NAME"),
+            (rules("unpinned: ['system:serviceaccount:db:cnpg']\n"), "write db/cnpg"),
             ("".into(), "line 1"),
             ("[policy, a, warn, ['**'], deny]\n".into(), "line 1"),
             ("kind: policy\nname: a\nmode: warn\ndefault: deny\nname: b\n".into(), "name"),
@@ -532,16 +472,16 @@ mod tests {
     }
 
     #[test]
-    fn patterns_have_name_tag_and_digest() {
-        let matches = |pattern: &str, name: &str| Pattern::parse(pattern, true).unwrap().matches_name(name);
-        let nginx = "docker.io/library/nginx";
-        assert!(matches("docker.io/library/*", nginx) && !matches("docker.io/other/*", nginx));
-        assert!(matches("docker.io/**", nginx) && !matches("docker.io/**", "docker.io.evil.example/nginx"));
-        assert!(matches("**", "[::1]:5000/a") && matches("[::1]:5000/**", "[::1]:5000/a"));
-        assert!(matches("reg:5000/a:v*", "reg:5000/a") && matches("**:latest", nginx));
-        assert!(!matches("reg.example/bla/**", "reg.example/blatest/x"), "a path ends at its boundary");
-        let both = Pattern::parse("reg:5000/a:v*@sha256:*", true).unwrap();
-        assert!(both.tag.is_some_and(|tag| tag.is_match("v1")) && both.digest.is_some());
+    fn exceptions_and_keyless_signers_wait_until_all_nodes_understand_them() {
+        let policy = |fields: &str| format!("{{kind: policy, name: a, mode: enforce, default: deny, {fields}}}");
+        for (text, wanted) in [
+            (policy("rules: [{images: ['**'], verb: approve}]"), level::FIRST),
+            (policy("rules: [{images: ['**'], verb: approve, except: []}]"), level::EXCEPTIONS),
+            (policy("unpinned: [a/b]"), level::EXCEPTIONS),
+            ("{kind: signer, name: a, issuer: 'https://a.example', identity: b}".to_owned(), level::KEYLESS_SIGNERS),
+        ] {
+            assert_eq!(crate::documents::parse_all(&text).unwrap()[0].level, wanted, "{text}");
+        }
     }
 
     #[test]
@@ -551,47 +491,5 @@ mod tests {
         let policy = Policy::parse(text, 7).expect("understood");
         assert!(policy.rules[0].images.iter().any(|pattern| pattern.matches_name("quay.io/bad/app")));
         assert!(refusal(text).contains("rules[0].images[0]"), "{}", refusal(text));
-    }
-
-    #[test]
-    fn a_digest_in_another_place_than_after_a_name_is_refused_with_a_correction() {
-        let digits = "0a".repeat(32);
-        for start in ["", "sha256:", "@sha256:", "**/sha256:", "docker.io/library/sha256:"] {
-            let refused = Pattern::parse(&format!("{start}{digits}"), true).unwrap_err().to_string();
-            assert!(refused.contains(&format!("write \"**@sha256:{digits}\"")), "{refused}");
-        }
-        for stored in [format!("**/sha256:{digits}"), "**@0a0a*".into(), "**@sha256:0A*".into()] {
-            assert!(Pattern::parse(&stored, true).is_err() && Pattern::parse(&stored, false).is_ok(), "{stored}");
-        }
-        for pattern in ["**@*", "**@sha*", "**@sha512:0a*", "**@{sha256,sha512}:*"] {
-            assert!(Pattern::parse(pattern, true).is_ok(), "{pattern}");
-        }
-    }
-
-    #[test]
-    fn what_can_match_no_image_is_refused() {
-        for (pattern, said) in [
-            ("nginx", "begin with its registry"),
-            ("docker.io/nginx", "docker.io/library/nginx"),
-            ("index.docker.io/library/nginx", "write index.docker.io as docker.io"),
-            ("Quay.IO/evil/**", "write Quay.IO as quay.io"),
-            ("quay.io:0443/evil/**", "as quay.io"),
-            ("docker.io/Library/nginx", "lower case"),
-            ("docker.io/library/nginx@sha256:xyz", "not a digest"),
-            ("quay..io/a", "HOST"),
-            ("quay.io/evil/", "write \"quay.io/evil/**\""),
-            ("quay.io//evil/**", "write \"quay.io/evil/**\""),
-            ("quay.io/evil /app", "' '"),
-            ("quay.io/evil/app:v1 ", "write \"v1\""),
-            ("quay.io/evil/app:v1,v2", "write \"{v1,v2}\""),
-        ] {
-            let refused = Pattern::parse(pattern, true).map_or_else(|error| error.to_string(), |_| "taken".into());
-            assert!(refused.contains(said), "{pattern}: {refused}");
-        }
-        for pattern in
-            ["**", "**/nginx", "*.example.com/**", "docker.io/**", "localhost/a", "**@sha256:*", "[::1]:5000/**"]
-        {
-            assert!(Pattern::parse(pattern, true).is_ok(), "{pattern}");
-        }
     }
 }

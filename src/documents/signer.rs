@@ -1,16 +1,20 @@
 //! The documents `signer/NAME`: whose signatures of images count.
 
-use flotilla_raft::RepositoryName;
+use std::collections::BTreeMap;
+
+use flotilla_raft::{RepositoryName, level};
+use flotilla_storage::Digest;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::identity::KeylessIdentity;
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
 use crate::values::name;
 use crate::values::public_key::PublicKey;
 
-/// A public key whose signatures and attestations a policy can require.
+/// Somebody whose signatures and attestations a policy can require: a public key, or an issuer and an identity.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -22,27 +26,36 @@ pub(super) struct WrittenSigner {
     #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     name: String,
     /// The public key in PEM format: ECDSA (P-256 or P-384), RSA with 2048 to 8192 bits, or Ed25519.
-    key: String,
-    /// A repository of this registry that holds further signatures by this key, such as those of cached images.
+    key: Option<String>,
+    /// For keyless signatures, the exact URL of the OpenID Connect issuer in their certificates.
+    issuer: Option<String>,
+    /// The e-mail address or the URL of the workflow in these certificates.
+    #[cfg_attr(test, schema(value_type = Option<stand_ins::Glob>))]
+    identity: Option<String>,
+    /// Patterns for further claims of these certificates: `repository`, `repository_id`, `owner`, `owner_id`, `ref`,
+    /// `commit`, `workflow`, `trigger`, `runner`, `environment` or `visibility`. GitHub Actions needs one of the first four.
+    claims: Option<BTreeMap<String, String>>,
+    /// The content of the `trusted_root.json` that verifies these certificates. Without it, that of Sigstore's public
+    /// instance is used.
+    root: Option<String>,
+    /// A repository of this registry that holds further signatures by this signer, such as those of cached images.
     repository: Option<String>,
 }
 
-/// The fields that other programs have for signatures without a key.
-#[derive(Deserialize)]
-struct Keyless {
-    #[serde(alias = "keyless", alias = "certificate")]
-    issuer: Option<IgnoredAny>,
-    #[serde(alias = "subject")]
-    identity: Option<IgnoredAny>,
-}
-
-/// The owner of a key.
+/// Somebody whose signatures can count.
 #[derive(Debug)]
 pub(crate) struct Signer {
     pub(crate) name: String,
-    pub(crate) key: PublicKey,
+    pub(crate) credential: Credential,
     /// A repository that holds its signatures of images in other repositories.
     pub(crate) repository: Option<RepositoryName>,
+}
+
+/// How the signatures of a signer are recognised.
+#[derive(Debug)]
+pub(crate) enum Credential {
+    Key(PublicKey),
+    Identity(KeylessIdentity),
 }
 
 impl Signer {
@@ -51,18 +64,51 @@ impl Signer {
     /// # Errors
     /// It is invalid. The message contains the field.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
-        if yaml(text).is_ok_and(|Keyless { issuer, identity }| issuer.is_some() || identity.is_some()) {
-            let reason = "keyless signatures and certificates are not supported: sign with `cosign sign --key`, and put the \
-                          public key into `key`";
-            return Err(InvalidDocument(reason.to_owned()));
-        }
-        let WrittenSigner { name, key, repository, .. } = yaml(text)?;
+        let WrittenSigner { name, key, issuer, identity, claims, root, repository, .. } = yaml(text)?;
+        let credential = match (key, issuer, identity) {
+            (Some(key), None, None) if claims.is_none() && root.is_none() => {
+                PublicKey::parse(&key).map(Credential::Key).map_err(|reason| format!("key: {reason}"))
+            }
+            (Some(_), ..) => {
+                Err("key: `issuer`, `identity`, `claims` and `root` are for a signer without a key".into())
+            }
+            (None, Some(issuer), Some(identity)) => {
+                KeylessIdentity::new(&issuer, &identity, &claims.unwrap_or_default(), root.as_deref())
+                    .map(Credential::Identity)
+            }
+            (None, ..) => Err("a signer needs either `key`, or both `issuer` and `identity`".to_owned()),
+        };
         let repository = repository.as_deref().map(name::repository).transpose();
         Ok(Self {
             name,
-            key: PublicKey::parse(&key).map_err(|reason| InvalidDocument(format!("key: {reason}")))?,
+            credential: credential.map_err(InvalidDocument)?,
             repository: repository.map_err(|reason| InvalidDocument(format!("repository: {reason}")))?,
         })
+    }
+
+    pub(crate) fn key(&self) -> Option<&PublicKey> {
+        if let Credential::Key(key) = &self.credential { Some(key) } else { None }
+    }
+
+    pub(crate) fn identity(&self) -> Option<&KeylessIdentity> {
+        if let Credential::Identity(identity) = &self.credential { Some(identity) } else { None }
+    }
+
+    /// Differs for signers that accept different signatures.
+    pub(crate) fn fingerprint(&self) -> Digest {
+        match &self.credential {
+            Credential::Key(key) => key.fingerprint(),
+            Credential::Identity(identity) => identity.fingerprint(),
+        }
+    }
+
+    /// The level of the state from which on all nodes understand it.
+    pub(super) fn level(&self) -> u32 {
+        match &self.credential {
+            Credential::Key(key) if key.is_ed25519() => level::ED25519_SIGNERS,
+            Credential::Key(_) => level::BLOCKS,
+            Credential::Identity(_) => level::KEYLESS_SIGNERS,
+        }
     }
 }
 
@@ -86,7 +132,7 @@ mod tests {
             (with(&public.replace("PUBLIC KEY", "CERTIFICATE")), "openssl x509 -pubkey"),
             (with("cosign.pub"), "there is no public key"),
             (with(&public) + "\nrepository: reg.example:5000/sigs", "write sigs"),
-            ("issuer: https://ci.example\nidentity: release".to_owned(), "keyless signatures"),
+            (with(&public) + "\nissuer: https://ci.example", "for a signer without a key"),
         ] {
             let read = Signer::parse(&format!("kind: signer\nname: a\n{fields}\n"));
             let message = read.map_or_else(|invalid| invalid.to_string(), |_| "taken".to_owned());

@@ -30,6 +30,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(too_few_nodes(node));
     found.extend(of_storage(node));
     found.extend(of_speed(node));
+    found.extend(node.running.problems());
     found
         .extend(node.certificates.clients.as_ref().and_then(|certificate| certificate_name(&node.config, certificate)));
     for (setting, certificate) in

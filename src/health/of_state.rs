@@ -9,10 +9,15 @@ use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
 use crate::timestamp::{expiry, now};
 
+/// The most exceptions of one policy that are reported.
+const EXCEPTIONS_MAX: usize = 10;
+
 /// The problems of the state. Blocks.
 pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = quotas(node)?;
     found.extend(node.hooks.problems()?);
+    found.extend(ending_exceptions(node)?);
+    found.extend(outdated_roots(node)?);
     for (robot, ends) in
         node.guard.access().robot_expiries().into_iter().filter(|(_, ends)| *ends < now() + EXPIRES_SOON)
     {
@@ -34,6 +39,38 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
         Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy)
     }));
     Ok(found)
+}
+
+fn ending_exceptions(node: &Node) -> Result<Vec<Problem>, StorageError> {
+    let (now_ms, mut found) = (node.consensus.now_ms(), Vec::new());
+    let soon_ms = now_ms + EXPIRES_SOON.as_secs() * 1000;
+    for policy in node.documents.policies_at(node.consensus.registry(), node.consensus.applied_index())? {
+        for (rule, exception) in policy.exceptions().filter(|(_, it)| it.has_ended(soon_ms)).take(EXCEPTIONS_MAX) {
+            let (name, verb) =
+                (policy.name_of(rule, exception), if exception.has_ended(now_ms) { "has ended" } else { "ends soon" });
+            let remedy =
+                "Extend its `until`, or remove it. `flotilla running` shows the images that it still applies to";
+            found.push(Problem::new(
+                ProblemKind::ExceptionEnding,
+                &name,
+                format!("an exception {verb}: {name}"),
+                remedy,
+            ));
+        }
+    }
+    Ok(found)
+}
+
+fn outdated_roots(node: &Node) -> Result<Vec<Problem>, StorageError> {
+    let signers = node.documents.signers(node.consensus.registry())?;
+    let outdated = signers.iter().filter_map(|signer| {
+        let reason = signer.identity()?.root.why_outdated(now() + EXPIRES_SOON)?;
+        let message = format!("the root of the signer {} looks out of date: {reason}", signer.name);
+        let remedy =
+            "Put the current trusted_root.json into the signer's `root`. Otherwise, new signatures may not count";
+        Some(Problem::new(ProblemKind::RootOutdated, &signer.name, message, remedy))
+    });
+    Ok(outdated.collect())
 }
 
 /// The limits of which more than 90 % are used. `others` is the number of documents that are not blocks.

@@ -48,7 +48,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let may = asked("may").unwrap_or_else(|| "pull".to_owned());
     let image_explained = match &image {
         Some(image) => {
-            let explanation = explained(&node.admission, namespace.clone(), image.trim().to_owned()).await?;
+            let explanation = explained(&node.admission, namespace.clone(), image.trim().to_owned(), None).await?;
             Some((explanation, host(&request).await?))
         }
         None => None,
@@ -208,7 +208,7 @@ async fn history(node: &Node, registry: Registry, name: &str) -> Result<Markup, 
 
 /// Whether an image may run, in a few words.
 pub(super) async fn verdict(admission: &Arc<Admission>, namespace: &str, image: &str) -> Result<Markup, HttpError> {
-    let explanation = explained(admission, namespace.to_owned(), image.to_owned()).await?;
+    let explanation = explained(admission, namespace.to_owned(), image.to_owned(), None).await?;
     let asked = [("image", image), ("namespace", namespace)];
     let address = form_urlencoded::Serializer::new(String::new()).extend_pairs(asked).finish();
     Ok(html! {
@@ -247,6 +247,8 @@ fn reasons(explanation: &Explanation, host: &str) -> Markup {
                 @if let Some(blocked) = &explanation.blocked { li { (capitalized(blocked)) } }
                 @for (policy, finding) in findings { li { (capitalized(&finding.reason)) " (policy " (policy) ")" } }
                 @if !matching.is_empty() { li { "Matching rules: " (matching.join(", ")) } }
+                @for exception in &explanation.exceptions { li { "Exception: " (exception) } }
+                @for exception in &explanation.ended_exceptions { li { "An exception has ended: " (exception) } }
                 @for demand in &explanation.demands { @for signature in &demand.signatures { li {
                     (capitalized(&signature.summary)) ": "
                     @match &signature.objection { Some(reason) => { "no " (demand.demand) ", because " (reason) }, None => "it counts" }

@@ -25,7 +25,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
                     thead { tr { th { "Image" } th { "Would start" } th { "Source" } th { "Used by" } } }
                     tbody { @for one in found.images.iter().take(ROWS) { tr {
                         td.command { (one.image) }
-                        td { @if one.would_start { "Yes" } @else { "No: " (one.obstacles()) } }
+                        td { @if one.would_start { "Yes" } @else { "No: " (one.obstacles()) } @for remark in one.remarks() { br; (remark) } }
                         td { (one.origin()) }
                         td { (one.used_by.join(", ")) @if let Some(alarm) = one.alarm() { br; strong { (capitalized(&alarm)) } } }
                     } } }

@@ -74,6 +74,14 @@ kinds! {
     ClientOverShare = "client_over_share",
     /// The last token of a robot has expired, or expires within a week.
     RobotExpiring = "robot_expiring",
+    /// An image in use will soon be refused, because its attestation becomes older than a policy allows.
+    AttestationExpiring = "attestation_expiring",
+    /// An exception in a policy has ended, or ends within a week.
+    ExceptionEnding = "exception_ending",
+    /// An exception in a policy applies to no pod or workload.
+    ExceptionUnused = "exception_unused",
+    /// The trusted root of a keyless signer may lack the certificate authority that is in use, or will be within a week.
+    RootOutdated = "root_outdated",
     /// A certificate has expired, or expires within a week.
     CertificateExpiring = "certificate_expiring",
     /// The certificate of a node is not valid for a name that it was configured with.

@@ -16,17 +16,19 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::admission::Admission;
-use crate::admission::preview::{Assumption, Placed};
+use crate::admission::preview::{Assumption, Placed, limits_age};
 use crate::blobs::Blobs;
 use crate::config::Config;
 use crate::documents::Document;
 use crate::documents::image_reference::ImageReference;
+use crate::documents::policy::Policy;
 use crate::http::error::{Code, HttpError};
 use crate::image::Platform;
-use crate::kubernetes::survey::Survey;
+use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 use crate::kubernetes::{Age, Kubernetes};
 use crate::oci::Oci;
 use crate::oci::extract::Reference;
+use crate::problems::Problem;
 use crate::upstream::Fetcher;
 pub(crate) use report::{RunningImage, RunningImages, StoppedImage, used_by};
 
@@ -55,6 +57,8 @@ pub(crate) struct Running {
     kubernetes: Option<Kubernetes>,
     /// The last count.
     counted: Arc<Mutex<Option<Counts>>>,
+    /// What was wrong at that time.
+    problems: Arc<Mutex<Vec<Problem>>>,
 }
 
 impl Running {
@@ -66,14 +70,30 @@ impl Running {
         kubernetes: Option<Kubernetes>,
     ) -> Self {
         let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
-        Self { config, consensus, blobs, oci, fetcher, admission, kubernetes, counted: Arc::default() }
+        Self {
+            config,
+            consensus,
+            blobs,
+            oci,
+            fetcher,
+            admission,
+            kubernetes,
+            counted: Arc::default(),
+            problems: Arc::default(),
+        }
     }
 
-    /// Keeps the metric up to date. Only the chart is sure to have granted the permissions.
+    /// Keeps the metric and the problems up to date. Only the chart is sure to have granted the permissions, so without it this
+    /// waits for a policy that needs watching.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        if self.is_connected() && self.config.kubernetes_release.is_some() {
+        if self.is_connected() {
             tasks.every("running images", COUNT_EVERY, self, |this| async move {
-                if !this.leads() {
+                let needs_watching = |policy: &Policy| limits_age(policy) || policy.exceptions().next().is_some();
+                let is_wanted = this.leads()
+                    && (this.config.kubernetes_release.is_some()
+                        || this.admission.policies().await.is_ok_and(|all| all.iter().any(needs_watching)));
+                if !is_wanted {
+                    this.problems.lock().clear();
                     return Ok(());
                 }
                 // Unlike a request, this can wait for a walk however long it takes.
@@ -95,6 +115,11 @@ impl Running {
         let pods: Gauge = Gauge::default();
         pods.set(counted.map_or(0, |(_, pods)| pods as i64));
         registry.register("running_blocked_pods", "Pods that run a blocked image; 0 on all nodes but the leader", pods);
+    }
+
+    /// The problems that the last count has found. Only the leader has any.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        if self.leads() { self.problems.lock().clone() } else { Vec::new() }
     }
 
     fn leads(&self) -> bool {
@@ -145,19 +170,37 @@ impl Running {
         let (placed, rules) = (placed(&survey), self.admission.image_rules().await?);
         let revision = self.consensus.applied_index();
         let verdicts = self.admission.verdicts(placed.clone(), Assumption::Offline).await?;
+        let policies = self.admission.policies().await?;
         let (mut images, mut blocked_pods) = (Vec::with_capacity(survey.images.len()), 0);
         for (text, usage) in &survey.images {
             let supply = self.supply(text, &rules, &survey.mirrored, &platforms).await?;
             let first = placed.partition_point(|(_, image)| image < text);
-            let mut own = placed[first..].iter().zip(&verdicts[first..]).take_while(|((_, image), _)| image == text);
+            let own = placed[first..].iter().zip(&verdicts[first..]).take_while(|((_, image), _)| image == text);
+            let mut exceptions = BTreeSet::from_iter(own.clone().flat_map(|(_, verdict)| verdict.exceptions.clone()));
+            if !usage.operators.is_empty() && !text.contains('@') {
+                exceptions.extend(unpinning(&policies, usage));
+            }
+            let expiring = own.clone().find_map(|(_, verdict)| verdict.expiring.clone());
             let refusal = own
+                .clone()
                 .find_map(|((namespace, _), verdict)| Some(format!("{} (in {namespace})", verdict.refusal.as_ref()?)));
             let (count, names) = self.blocked_pods(usage, supply.repository.clone()).await?;
             blocked_pods += count;
-            images.push(RunningImage { blocked_pods: names, ..RunningImage::new(text, usage, supply, refusal) });
+            images.push(RunningImage {
+                blocked_pods: names,
+                exceptions,
+                expiring,
+                ..RunningImage::new(text, usage, supply, refusal)
+            });
         }
         let platforms = platforms.iter().map(ToString::to_string).collect();
         let mut report = RunningImages { blocked_pods, ..RunningImages::new(revision, platforms, images, &survey) };
+        let used = BTreeSet::from_iter(verdicts.iter().flat_map(|verdict| &verdict.exceptions));
+        for policy in policies.iter().filter(|_| survey.webhook != WebhookReach::None) {
+            let lasting = policy.exceptions().filter(|(_, exception)| !exception.has_ended(self.consensus.now_ms()));
+            let names = lasting.map(|(rule, exception)| policy.name_of(rule, exception));
+            report.unused_exceptions.extend(names.filter(|name| !used.contains(name)));
+        }
         for (text, usage) in &survey.debuggers {
             let image = ImageReference::parse(text).ok();
             let repository = image.and_then(|image| rules.repository_of(&image.registry, &image.repository));
@@ -166,6 +209,7 @@ impl Running {
             let warning = format!("the blocked image {text} runs in an ephemeral container of {}", names.join(", "));
             report.warnings.extend((count > 0).then_some(warning));
         }
+        *self.problems.lock() = report.problems();
         if mirrored.is_empty() {
             *self.counted.lock() =
                 Some(([report.would_start, report.images.len() - report.would_start], report.blocked_pods));
@@ -225,6 +269,17 @@ fn placed(survey: &Survey) -> Arc<[Placed]> {
         .iter()
         .flat_map(|(image, usage)| usage.pods.keys().map(|namespace| (namespace.clone(), image.clone())));
     all.filter(|(namespace, _)| survey.webhook.includes(namespace)).collect()
+}
+
+/// The policies that may have left the pods of an operator unpinned. A pod does not say who has created it.
+fn unpinning(policies: &[Policy], usage: &Usage) -> Vec<String> {
+    let lenient =
+        policies.iter().filter(|it| !it.unpinned.is_empty() && usage.pods.keys().any(|name| it.selects(name)));
+    let name = |policy: &Policy| {
+        let accounts = Vec::from_iter(policy.unpinned.iter().map(|pattern| pattern.as_str()));
+        format!("policy {}, unpinned for {}", policy.name, accounts.join(" and "))
+    };
+    lenient.map(name).collect()
 }
 
 /// Waits for a list. After the limit, it is still completed for the next request.

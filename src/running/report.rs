@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use super::stored::ImageSupply;
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
+use crate::problems::{Problem, ProblemKind};
 
 /// How many workloads and namespaces are named for an image.
 const USERS_MAX: usize = 10;
@@ -28,6 +29,9 @@ pub(crate) struct RunningImages {
     pub(crate) blocked_pods: u64,
     /// What limits these answers.
     pub(crate) warnings: Vec<String>,
+    /// The exceptions of policies that have not ended, but apply to none of the images.
+    #[serde(default)]
+    pub(crate) unused_exceptions: Vec<String>,
 }
 
 /// An image that runs, or that a workload names.
@@ -59,6 +63,12 @@ pub(crate) struct RunningImage {
     pub(crate) refusal: Option<String>,
     /// Whether a new pod would start if every other registry were down.
     pub(crate) would_start: bool,
+    /// The exceptions of policies that apply to it.
+    #[serde(default)]
+    pub(crate) exceptions: BTreeSet<String>,
+    /// Which attestation expires soon, after which a new pod would be refused; null if none does.
+    #[serde(default)]
+    pub(crate) expiring: Option<String>,
 }
 
 /// An image that is admitted now, but would be refused.
@@ -72,6 +82,23 @@ pub(crate) struct StoppedImage {
 }
 
 impl RunningImages {
+    /// What operators should see to before pods are refused, or before an exception is forgotten.
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let expiring = Vec::from_iter(self.images.iter().filter_map(|one| Some((&one.image, one.expiring.as_ref()?))));
+        let expiring = expiring.first().map(|(image, expiry)| {
+            let more =
+                if expiring.len() > 1 { format!(", and {} more like it", expiring.len() - 1) } else { String::new() };
+            let remedy =
+                "Attest the images again that `flotilla running` marks. Otherwise, their new pods will be denied";
+            Problem::new(ProblemKind::AttestationExpiring, "", format!("{image} is in use, but {expiry}{more}"), remedy)
+        });
+        let unused = self.unused_exceptions.iter().take(USERS_MAX).map(|name| {
+            let remedy = "Correct its patterns, or remove it from the policy";
+            Problem::new(ProblemKind::ExceptionUnused, name, format!("no pod or workload needs {name}"), remedy)
+        });
+        expiring.into_iter().chain(unused).collect()
+    }
+
     pub(super) fn new(revision: u64, platforms: Vec<String>, mut images: Vec<RunningImage>, survey: &Survey) -> Self {
         images.sort_by_key(|image| (image.blocked_pods.is_empty(), image.would_start));
         let mut warnings = Vec::new();
@@ -86,7 +113,7 @@ impl RunningImages {
             warnings.push("the webhooks are not installed, so policies refuse nothing".to_owned());
         }
         let would_start = images.iter().filter(|image| image.would_start).count();
-        Self { revision, platforms, images, would_start, blocked_pods: 0, warnings }
+        Self { revision, platforms, images, would_start, blocked_pods: 0, warnings, unused_exceptions: Vec::new() }
     }
 
     /// The one sentence to read before maintenance.
@@ -116,6 +143,8 @@ impl RunningImage {
             blocked_pods: Vec::new(),
             pulled_here: supply.is_pulled_here,
             refusal,
+            exceptions: BTreeSet::new(),
+            expiring: None,
         }
     }
 
@@ -136,6 +165,11 @@ impl RunningImage {
     /// Which of its pods must be deleted; `None` if there are none.
     pub(crate) fn alarm(&self) -> Option<String> {
         (!self.blocked_pods.is_empty()).then(|| format!("a blocked image runs in {}", self.blocked_pods.join(", ")))
+    }
+
+    /// What it owes its admission to, and what will end that.
+    pub(crate) fn remarks(&self) -> impl Iterator<Item = String> {
+        self.expiring.clone().into_iter().chain(self.exceptions.iter().map(|name| format!("exception: {name}")))
     }
 
     /// Why it would not start; empty if it would.

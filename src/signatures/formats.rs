@@ -8,21 +8,26 @@ use std::sync::Arc;
 use base64::Engine as _;
 use flotilla_storage::{Algorithm, Digest};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::Statement;
+use super::keyless::{EVIDENCE, Evidence, certify, has_certificate};
 use super::predicate::time_of;
+use super::{Statement, Unusable};
 use crate::documents::demand::APPROVAL;
 use crate::documents::signer::Signer;
 use crate::image::{Descriptor, Manifest};
 use crate::values::pem::BASE64;
-use crate::values::public_key::unsupported_method;
+use crate::values::public_key::{PublicKey, unsupported_method};
+use crate::values::sigstore::SignedContent;
 
 /// The largest signature or attestation that is read, in bytes. Base64 makes a statement a third larger.
 pub(crate) const SIZE_MAX: u64 = 48 << 20;
 
-/// The memory for verifying one, as a multiple of its size.
-pub(super) const VERIFY_MEMORY: usize = 2;
+/// The memory for verifying one, as a multiple of its size: with keys, and with a root.
+const KEYED_MEMORY: usize = 2;
+const KEYLESS_MEMORY: usize = 10;
 
 /// The largest list of signatures or subjects in one, in bytes.
 const LIST_MAX: usize = 1 << 20;
@@ -70,6 +75,11 @@ enum Format {
 /// in an index often has another type.
 pub(crate) fn signatures_in(manifest: &Manifest) -> Vec<Layer> {
     manifest.layers.iter().rev().filter_map(Layer::of).collect()
+}
+
+/// The memory for verifying a signature with these signers, as a multiple of its size.
+pub(super) fn verify_memory(signers: &[Arc<Signer>]) -> usize {
+    if signers.iter().any(|signer| signer.identity().is_some()) { KEYLESS_MEMORY } else { KEYED_MEMORY }
 }
 
 /// The config of a manifest that has signatures, unless it is larger than a signature may be.
@@ -128,26 +138,46 @@ impl Layer {
 
     /// A hash of everything that [`Layer::verify`] depends on.
     pub(super) fn identity(&self, signers: &[Arc<Signer>]) -> Digest {
-        let signers: Vec<_> = signers.iter().map(|signer| (&signer.name, signer.key.fingerprint())).collect();
-        let parts =
-            format!("{} {:?} {:?} {signers:?}", self.digest(), self.format, self.descriptor.annotation(SIGNATURE));
+        let signers: Vec<_> = signers.iter().map(|signer| (&signer.name, signer.fingerprint())).collect();
+        let annotations =
+            (self.descriptor.annotation(SIGNATURE), EVIDENCE.map(|name| self.descriptor.annotation(name)));
+        let parts = format!("{} {:?} {annotations:?} {signers:?}", self.digest(), self.format);
         Digest::of(Algorithm::Sha256, parts.as_bytes())
     }
 
     /// Reads the statement in the content of this layer, and finds out which of these signers have signed it.
     ///
     /// # Errors
-    /// Why it is not a statement.
-    pub(super) fn verify(&self, content: &[u8], signers: &[Arc<Signer>]) -> Result<Statement, String> {
-        match self.format {
-            Format::SimpleSigning => simple_signing(content, self.descriptor.annotation(SIGNATURE), signers),
-            Format::Envelope => parsed::<Envelope<'_>>(content)?.open(signers),
+    /// Why it is not a statement, or cannot be verified yet.
+    pub(super) fn verify(&self, content: &[u8], signers: &[Arc<Signer>]) -> Result<Statement, Unusable> {
+        let layer = &self.descriptor;
+        let (envelope, bundle) = match self.format {
+            Format::SimpleSigning => return simple_signing(content, layer, signers),
+            Format::Envelope => (parsed::<Envelope<'_>>(content)?, None),
             Format::Bundle => {
-                let envelope = parsed::<Bundle<'_>>(content)?.dsse_envelope;
-                envelope.ok_or("the bundle signs a file, not an image: use `cosign sign`")?.open(signers)
+                let Bundle { dsse_envelope, verification_material } = parsed(content)?;
+                let no_envelope = || "the bundle signs a file, not an image: use `cosign sign`".to_owned();
+                let is_keyless = verification_material.is_some_and(|material| material.certificate.is_some());
+                (dsse_envelope.ok_or_else(no_envelope)?, is_keyless.then_some(Evidence::Bundle(content)))
             }
-            Format::Notation => Err("Notation signatures are not supported: also sign with cosign".to_owned()),
-        }
+            Format::Notation => {
+                return Err("Notation signatures are not supported: also sign with cosign".to_owned().into());
+            }
+        };
+        let annotated = (self.format == Format::Envelope && has_certificate(layer)).then(|| {
+            let Envelope { payload_type, payload, signatures } = &envelope;
+            let signatures = list::<EnvelopeSignature>(signatures).unwrap_or_default();
+            let signatures = Vec::from_iter(signatures.iter().take(SIGNATURES_MAX).map(|one| json!({"sig": one.sig})));
+            let envelope = json!({"payloadType": payload_type, "payload": payload, "signatures": signatures});
+            Evidence::Annotations(layer, "dsseEnvelope", envelope)
+        });
+        envelope.open(bundle.or(annotated), signers)
+    }
+}
+
+impl From<String> for Unusable {
+    fn from(reason: String) -> Self {
+        Self::Invalid(reason)
     }
 }
 
@@ -156,6 +186,13 @@ impl Layer {
 struct Bundle<'a> {
     #[serde(borrow, alias = "dsse_envelope")]
     dsse_envelope: Option<Envelope<'a>>,
+    verification_material: Option<VerificationMaterial>,
+}
+
+#[derive(Deserialize)]
+struct VerificationMaterial {
+    #[serde(alias = "x509CertificateChain")]
+    certificate: Option<IgnoredAny>,
 }
 
 /// Its large parts are borrowed: an SBOM can have tens of megabytes.
@@ -209,10 +246,10 @@ struct SignedImage {
 }
 
 impl Envelope<'_> {
-    fn open(self, signers: &[Arc<Signer>]) -> Result<Statement, String> {
+    fn open(self, evidence: Option<Evidence<'_>>, signers: &[Arc<Signer>]) -> Result<Statement, Unusable> {
         let Self { payload_type, payload, signatures } = self;
         if payload_type != "application/vnd.in-toto+json" {
-            return Err("the envelope does not contain an in-toto statement".to_owned());
+            return Err("the envelope does not contain an in-toto statement".to_owned().into());
         }
         let signatures: Vec<EnvelopeSignature> = list(signatures)?;
         let signatures: Vec<_> =
@@ -225,7 +262,7 @@ impl Envelope<'_> {
         let InToto { subject, predicate_type, predicate } = parsed(&message[head.len()..])?;
         let subjects: Vec<InTotoSubject> = list(subject)?;
         let digests = subjects.iter().flat_map(|subject| &subject.digest);
-        Ok(Statement {
+        let mut statement = Statement {
             subjects: digests
                 .filter_map(|(kind, hex)| format!("{kind}:{hex}").parse().ok())
                 .take(SUBJECTS_MAX)
@@ -233,21 +270,36 @@ impl Envelope<'_> {
             kind: predicate_type.chars().take(TYPE_MAX).collect(),
             time_ms: predicate.and_then(time_of).and_then(|time| time.as_millisecond().try_into().ok()),
             ..signed(&message, &signatures, signers)
-        })
+        };
+        let subject = statement.subjects.iter().min_by_key(|digest| digest.algorithm() != Algorithm::Sha256).copied();
+        if let Some((evidence, subject)) = evidence.zip(subject) {
+            certify(&mut statement, &evidence, SignedContent::Statement(&message[head.len()..], &subject), signers)?;
+        }
+        Ok(statement)
     }
 }
 
-fn simple_signing(payload: &[u8], signature: &str, signers: &[Arc<Signer>]) -> Result<Statement, String> {
-    let SimpleSigning { critical } = parsed(payload).map_err(|_| "its payload is not that of `cosign sign`")?;
-    let subjects = Vec::from_iter(critical.image.digest.parse().ok());
-    Ok(Statement { subjects, kind: APPROVAL.to_owned(), ..signed(payload, &[decoded(signature)?], signers) })
+fn simple_signing(payload: &[u8], layer: &Descriptor, signers: &[Arc<Signer>]) -> Result<Statement, Unusable> {
+    let SimpleSigning { critical } =
+        parsed(payload).map_err(|_| "its payload is not that of `cosign sign`".to_owned())?;
+    let (subjects, signature) = (Vec::from_iter(critical.image.digest.parse().ok()), layer.annotation(SIGNATURE));
+    let mut statement =
+        Statement { subjects, kind: APPROVAL.to_owned(), ..signed(payload, &[decoded(signature)?], signers) };
+    if has_certificate(layer) {
+        let evidence = Evidence::Annotations(layer, "messageSignature", json!({"signature": signature}));
+        certify(&mut statement, &evidence, SignedContent::File(payload), signers)?;
+    }
+    Ok(statement)
 }
 
-/// A statement that only says who has signed it.
+/// A statement that only says whose keys have signed it.
 fn signed(message: &[u8], signatures: &[Vec<u8>], signers: &[Arc<Signer>]) -> Statement {
-    let signed = signers.iter().filter(|signer| signatures.iter().any(|one| signer.key.verifies(message, one)));
+    let verifies = |key: &PublicKey| signatures.iter().any(|one| key.verifies(message, one));
+    let signed = signers.iter().filter(|signer| signer.key().is_some_and(verifies));
+    let has_keys = signers.iter().any(|signer| signer.key().is_some());
     let signers: Vec<String> = signed.map(|signer| signer.name.clone()).collect();
-    let perhaps_made_with = signatures.first().filter(|_| signers.is_empty()).map(|first| unsupported_method(first));
+    let perhaps_made_with =
+        signatures.first().filter(|_| has_keys && signers.is_empty()).map(|first| unsupported_method(first));
     Statement { signers, perhaps_made_with, ..Statement::default() }
 }
 

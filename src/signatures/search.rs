@@ -8,8 +8,8 @@ use bytes::Bytes;
 use flotilla_raft::{Referrer, Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 
-use super::formats::{COUNT_MAX, Layer, SIZE_MAX, VERIFY_MEMORY, hint, is_signed_type, signatures_in};
-use super::{Statement, VerifiedStatements};
+use super::formats::{COUNT_MAX, Layer, SIZE_MAX, hint, is_signed_type, signatures_in, verify_memory};
+use super::{Statement, Unusable, VerifiedStatements};
 use crate::documents::demand::APPROVAL;
 use crate::documents::signer::Signer;
 use crate::http::memory::Share;
@@ -35,14 +35,6 @@ pub(crate) struct Attached {
     /// The manifest that contains it.
     pub(crate) manifest: Digest,
     pub(crate) statement: Result<Arc<Statement>, Unusable>,
-}
-
-/// Why a signature cannot be used.
-pub(crate) enum Unusable {
-    /// It is invalid; a retry will not help.
-    Invalid(String),
-    /// It cannot be read now.
-    Unread(String),
 }
 
 /// What a referrer says about itself. Nobody has signed that, so it only decides what is read first.
@@ -100,7 +92,7 @@ pub(crate) fn newest_of_each_kind(images: ImageGraph<'_>, subject: &Digest) -> R
 pub(crate) struct SignatureSearch<'a> {
     pub(crate) registry: &'a Registry,
     pub(crate) revision: u64,
-    /// The signers whose keys are tried.
+    /// The signers that are tried.
     pub(crate) signers: &'a [Arc<Signer>],
     pub(crate) verified: &'a VerifiedStatements,
     pub(crate) files: &'a dyn Files,
@@ -197,10 +189,14 @@ impl SignatureSearch<'_> {
             return Ok(Err(Unusable::Unread(format!("the blob {digest} is not in {}", self.repository))));
         }
         let body = self.registry.body(&digest)?;
-        let verify = |content: &[u8]| layer.verify(content, self.signers).map(Arc::new);
+        let verify = |content: &[u8]| match layer.verify(content, self.signers) {
+            Ok(statement) => Ok(Ok(Arc::new(statement))),
+            Err(Unusable::Invalid(reason)) => Ok(Err(reason)),
+            Err(unread) => Err(unread),
+        };
         // The pods of a rollout wait for one verification, which takes long for a large statement.
         let verified = self.verified.0.get_or_insert_with(&layer.identity(self.signers), || {
-            self.with_content(&digest, body, size, VERIFY_MEMORY, verify)
+            self.with_content(&digest, body, size, verify_memory(self.signers), verify)?
         });
         Ok(verified.and_then(|verified| verified.map_err(Unusable::Invalid)))
     }

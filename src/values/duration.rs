@@ -37,13 +37,20 @@ pub(crate) fn since_epoch(text: &str) -> Result<Duration, &'static str> {
     utc.or_else(with_offset).ok_or("expected a time such as 2027-01-31T00:00:00Z")
 }
 
-/// Reads a time, a date, or how long before `now` it was. Returns how long after the Unix epoch it is.
-pub(crate) fn point_in_time(text: &str, now: Duration) -> Result<Duration, &'static str> {
+/// Reads a time, or a date for its beginning in UTC. Returns how long after the Unix epoch it is.
+pub(crate) fn date_or_time(text: &str) -> Result<Duration, &'static str> {
     let text = bare(text);
     // As people and plans write it: without seconds, or without a time.
     let written = text.trim_end_matches(" UTC").trim_end_matches('Z');
     let completed = [text.to_owned(), format!("{written}:00Z"), format!("{written}T00:00:00Z")];
     let time = completed.iter().find_map(|text| since_epoch(text).ok());
-    time.or_else(|| Some(now.saturating_sub(parse(text).ok()?)))
+    time.ok_or("expected a date such as 2027-01-31, or a time such as 2027-01-31T08:00:00Z")
+}
+
+/// Reads a time, a date, or how long before `now` it was. Returns how long after the Unix epoch it is.
+pub(crate) fn point_in_time(text: &str, now: Duration) -> Result<Duration, &'static str> {
+    date_or_time(text)
+        .ok()
+        .or_else(|| Some(now.saturating_sub(parse(bare(text)).ok()?)))
         .ok_or("expected a date such as 2026-12-17, a time such as 2026-12-17T08:00:00Z, or a duration such as 1h")
 }

@@ -89,14 +89,25 @@ fn pods_are_admitted_by_the_signatures_of_cosign_2_and_3_on_every_node() -> Resu
     })
 }
 
-/// Has the API server call one node. Each image is admitted in its namespace, and not in the other.
-async fn ask(kubernetes: &Kubernetes, cluster: &Cluster, node: usize, images: &[(String, &str)]) -> Result<()> {
+/// Installs the webhooks of one node.
+pub(crate) async fn call_node(kubernetes: &Kubernetes, cluster: &Cluster, node: usize) -> Result<()> {
     let (files, ports) = cluster.webhooks()?;
     let (ca, url) = (files.authority.display().to_string(), format!("https://127.0.0.1:{}", ports[node]));
     let printed = succeeds(cluster, &["policy", "webhooks", "--ca", &ca, "--webhook-url", &url]).await?;
     let configurations = printed.lines().filter(|line| !line.starts_with("flotilla: ")).collect::<Vec<_>>().join("\n");
     let applied = kubernetes.kubectl_with(&["apply", "-f", "-"], &configurations).await?;
     ensure!(applied.done, "{}", applied.err);
+    Ok(())
+}
+
+/// Has the API server call one node. Each image is admitted in the namespaces after it, and not in the others.
+pub(crate) async fn ask(
+    kubernetes: &Kubernetes,
+    cluster: &Cluster,
+    node: usize,
+    images: &[(String, &str)],
+) -> Result<()> {
+    call_node(kubernetes, cluster, node).await?;
     let run = async |image: &str, namespace: &str| {
         kubernetes.kubectl(&["run", "p", "--image", image, "--dry-run=server", "-n", namespace]).await
     };
@@ -111,7 +122,8 @@ async fn ask(kubernetes: &Kubernetes, cluster: &Cluster, node: usize, images: &[
     for (image, admitting) in images {
         for namespace in ["signed", "scanned"] {
             let said = run(image, namespace).await?;
-            let is_right = if namespace == *admitting { said.done } else { said.err.contains("denied the request") };
+            let is_right =
+                if admitting.contains(namespace) { said.done } else { said.err.contains("denied the request") };
             ensure!(is_right, "node {node}, {image} in {namespace}: {} {}", said.out, said.err);
         }
     }

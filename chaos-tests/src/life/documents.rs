@@ -33,6 +33,8 @@ words! {
         Signed = "signed",
         /// A signature, but only for the tags `v*`.
         SignedVersions = "signed-versions",
+        /// A signature, with an exception for the tag `v1`.
+        SignedExceptV1 = "signed-except-v1",
         Scanned = "scanned",
     }
 }
@@ -94,9 +96,14 @@ impl Documents {
         match self.policy {
             Policy::Off => &[],
             Policy::SignedVersions if !reference.tag.is_some_and(Tag::is_version) => &[],
-            Policy::Signed | Policy::SignedVersions => &[Layout::Sig, Layout::Bundle],
+            Policy::Signed | Policy::SignedVersions | Policy::SignedExceptV1 => &[Layout::Sig, Layout::Bundle],
             Policy::Scanned => &[Layout::Att, Layout::Scan],
         }
+    }
+
+    /// Whether the policy has an exception for a tag.
+    pub(super) fn excepts(&self, tag: Tag) -> bool {
+        self.policy == Policy::SignedExceptV1 && tag == Tag::Release("v1")
     }
 
     /// These documents after `import --everything` of a backup with those, which deletes none.
@@ -144,12 +151,13 @@ impl Documents {
         let signed = json!({"signed": ["release"], "digest": true});
         let (tags, require) = match self.policy {
             Policy::Off => return None,
-            Policy::Signed => ("", signed),
+            Policy::Signed | Policy::SignedExceptV1 => ("", signed),
             Policy::SignedVersions => (":v*", signed),
             Policy::Scanned => ("", json!({"attested": {"type": "vuln", "by": ["release"]}, "digest": true})),
         };
-        let images = [REGISTRY, UPSTREAM].map(|host| format!("{host}/**{tags}"));
-        let rules = json!([{"images": images, "verb": {"require": require}}]);
+        let images = |tags: &str| [REGISTRY, UPSTREAM].map(|host| format!("{host}/**{tags}"));
+        let except = (self.policy == Policy::SignedExceptV1).then(|| json!({"images": images(":v1")}));
+        let rules = json!([{"images": images(tags), "verb": {"require": require}, "except": Vec::from_iter(except)}]);
         Some(
             json!({"kind": "policy", "name": "life", "mode": "enforce", "default": "approve", "rules": rules})
                 .to_string(),

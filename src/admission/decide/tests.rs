@@ -57,7 +57,13 @@ fn subject(images: Vec<String>, is_template: bool) -> Subject {
         container: "c".into(),
         text,
     };
-    Subject { namespace: "prod".into(), is_template, now_ms: 100_000, images: images.map(image).collect() }
+    Subject {
+        namespace: "prod".into(),
+        is_template,
+        now_ms: 100_000,
+        account: None,
+        images: images.map(image).collect(),
+    }
 }
 
 #[test]
@@ -88,13 +94,66 @@ fn whatever_a_pattern_approves_gets_the_denials_and_requirements_with_that_patte
             let rules = ["approve", verb].map(|verb| format!("- images: ['{pattern}']\n  verb: {verb}\n"));
             let policies = policies(&[("mode: enforce\ndefault: deny\ntemplates: enforce\n".into(), rules.into())]);
             for text in &texts {
-                let (pod, _) = decide_pod(&facts(), &policies, "prod", text, 0).unwrap();
+                let (pod, _) = decide_pod(&facts(), &policies, Subject::pod("prod", text, 0)).unwrap();
                 let as_written =
                     [false, true].map(|is_template| verdict(&policies, &subject(vec![text.clone()], is_template)).0);
                 assert!(!pod.is_allowed() && as_written == [false; 2], "{text} passes {verb} for {pattern}");
             }
         }
     }
+}
+
+/// Whether a pod is admitted with one rule, and how many exceptions apply.
+fn with_rule(default: &str, rule: &str, pod: Subject) -> (bool, usize) {
+    let policies = policies(&[(format!("mode: enforce\ndefault: {default}\n"), vec![format!("- {rule}\n")])]);
+    let (decision, _) = decide_pod(&facts(), &policies, pod).unwrap();
+    (decision.is_allowed(), decision.images[0].exceptions.len())
+}
+
+#[test]
+fn an_exception_needs_its_image_its_namespace_and_its_time() {
+    let (a, b) = (digest('a'), digest('b'));
+    for verb in ["deny", "{require: {signed: [release]}}"] {
+        let except = "[{images: ['reg.example/app:v1', 'quay.io/app:v1'], namespaces: [prod], until: 1970-01-02}]";
+        let rule = format!("{{images: ['**'], verb: {verb}, except: {except}}}");
+        for (namespace, image, now_ms, is_excepted) in [
+            ("prod", "reg.example/app:v1".to_owned(), 0, true),
+            ("prod", format!("reg.example/app:v1@{a}"), 86_399_999, true),
+            ("prod", "quay.io/app:v1".to_owned(), 0, true),
+            ("prod", "reg.example/app:v1".to_owned(), 86_400_000, false),
+            ("dev", "reg.example/app:v1".to_owned(), 0, false),
+            ("prod", "reg.example/app:live".to_owned(), 0, false),
+            ("prod", format!("reg.example/app:v1@{b}"), 0, false),
+            ("prod", format!("quay.io/app:v1@{a}"), 0, false),
+        ] {
+            let decided = with_rule("approve", &rule, Subject::pod(namespace, &image, now_ms));
+            assert_eq!(decided, (is_excepted, usize::from(is_excepted)), "{verb}: {image} in {namespace} at {now_ms}");
+        }
+        assert!(!with_rule("deny", &rule, Subject::pod("prod", "reg.example/app:v1", 0)).0, "it approves nothing");
+    }
+}
+
+#[test]
+fn an_exception_to_an_approval_needs_no_proof_of_the_tag() {
+    let rule = "{images: ['**'], verb: approve, except: [{images: ['**:live']}]}";
+    let is_allowed = |image: &str| with_rule("deny", rule, Subject::pod("prod", image, 0)).0;
+    assert!(is_allowed("reg.example/app:v1") && !is_allowed("reg.example/app:live"));
+    assert!(!is_allowed(&format!("quay.io/app:live@{}", digest('a'))));
+}
+
+#[test]
+fn pods_of_a_listed_account_stay_unpinned_unless_another_policy_pins_them() {
+    let head = |rest: &str| (format!("mode: enforce\ndefault: approve\n{rest}"), Vec::new());
+    let lenient = head("pin: templates\nunpinned: [db/cnpg-*]\n");
+    let is_pinned = |heads: &[(String, Vec<String>)], account: Option<&str>, is_template| {
+        let object =
+            Subject { account: account.map(Into::into), ..subject(vec!["reg.example/app:v1".into()], is_template) };
+        !pin(&facts(), &policies(heads), &object).unwrap().0.is_empty()
+    };
+    let alone = std::slice::from_ref(&lenient);
+    assert!(!is_pinned(alone, Some("db/cnpg-manager"), false) && !is_pinned(alone, Some("db/cnpg-manager"), true));
+    assert!(is_pinned(alone, Some("prod/cnpg-manager"), false) && is_pinned(alone, None, false));
+    assert!(is_pinned(&[lenient, head("")], Some("db/cnpg-manager"), false));
 }
 
 #[test]

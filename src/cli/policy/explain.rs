@@ -1,5 +1,7 @@
 //! `flotilla policy explain`: why an image may run or not.
 
+use std::collections::BTreeSet;
+
 use reqwest::Method;
 
 use crate::admission::explain::{
@@ -21,6 +23,10 @@ pub(in crate::cli) struct Explain {
     #[arg(short, long)]
     namespace: String,
 
+    /// The ServiceAccount that creates the pod, such as that of an operator. It decides whether the pod is pinned
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    created_by: Option<String>,
+
     #[command(flatten)]
     query: Query,
 }
@@ -29,7 +35,9 @@ impl Explain {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
         let (image, namespace) = (encoded(without_scheme(&self.image)), encoded(&self.namespace));
-        let path = format!("/api/v1/admission/explain?image={image}&namespace={namespace}");
+        let account =
+            self.created_by.as_deref().map_or_else(String::new, |it| format!("&service_account={}", encoded(it)));
+        let path = format!("/api/v1/admission/explain?image={image}&namespace={namespace}{account}");
         let text = |explanation: &Explanation| self.lines(explanation).join("\n");
         self.query.print(Method::GET, &path, text).await.map(drop)
     }
@@ -69,16 +77,26 @@ impl Explain {
                 lines.push(format!("  {effect}{rule}: {}", finding.reason));
             }
         }
+        lines.extend(explanation.exceptions.iter().map(|exception| format!("exception: {exception}")));
+        lines.extend(explanation.ended_exceptions.iter().map(|exception| format!("ended exception: {exception}")));
+        let mut missing_signers = BTreeSet::new();
         for DemandExplanation { demand, signatures } in &explanation.demands {
             lines.push(format!(
                 "{demand}{}",
                 if signatures.is_empty() { ": the image has no signatures here" } else { "" }
             ));
-            for SignatureExplanation { manifest, summary, objection } in signatures {
+            for SignatureExplanation { manifest, summary, objection, signer } in signatures {
                 let verdict =
                     objection.as_ref().map_or("counts".to_owned(), |reason| format!("does not count: {reason}"));
                 lines.push(format!("  {summary}: {verdict}\n    in {manifest}"));
+                missing_signers.extend(signer);
             }
+        }
+        for signer in missing_signers {
+            lines.push(format!(
+                "\n# If you trust this identity, apply this signer, and name it in the policy:\n{}",
+                signer.join("\n")
+            ));
         }
         lines
     }

@@ -16,10 +16,16 @@ pub(in crate::life) fn check(model: &Model, name: Reference, review: &Review) ->
             })
     };
     let indexes = |image: Manifest| Manifest::all().filter(move |index| index.tree().contains(&image));
+    // Before a digest, the tag of an exception surely counts while it names that digest, and never if it has not done so.
+    let excepted = name.tag.filter(|tag| model.documents.excepts(*tag));
+    let may_be_excepted =
+        excepted.is_some_and(|tag| name.manifest.is_none_or(|it| model.named.contains(&(repository, tag, it))));
+    let by_tag = model.held.resolve(Reference { manifest: None, ..name });
+    let is_excepted = excepted.is_some() && name.manifest.is_none_or(|it| by_tag == Some(it));
     let Some(refusal) = &review.refusal else {
         let may_pass = review.spec.manifest.is_some_and(|image| indexes(image).any(|index| is_attached(index, true)));
         ensure!(
-            required.is_empty() || may_pass,
+            required.is_empty() || may_pass || may_be_excepted,
             "{name:?} is admitted as {:?} without any of {required:?}",
             review.spec
         );
@@ -31,7 +37,10 @@ pub(in crate::life) fn check(model: &Model, name: Reference, review: &Review) ->
         let covers = |index: &Manifest| *index != image && model.held.tree((repository, *index)).contains(&image);
         exists && (is_attached(image, true) || indexes(image).filter(covers).any(|index| is_attached(index, false)))
     });
-    ensure!(model.may_be_blocked(name) || !(required.is_empty() || must_pass), "{name:?} is denied: {refusal}");
+    ensure!(
+        model.may_be_blocked(name) || !(required.is_empty() || must_pass || is_excepted),
+        "{name:?} is denied: {refusal}"
+    );
     Ok(())
 }
 
