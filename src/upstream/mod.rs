@@ -179,7 +179,7 @@ impl Fetcher {
         match found.unkept {
             // The node that fetched it may have had no quorum, and so not know the block.
             Some(unkept) => Ok(self.0.consensus.registry().blocked_by(&unkept.digest)?.map(|_| unkept.digest)),
-            None => Ok(found.blocked),
+            None => self.store_nested_indexes(&cached, reference).await.map(|()| found.blocked),
         }
     }
 

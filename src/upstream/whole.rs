@@ -1,9 +1,9 @@
 //! Whole images, for operators: stores one before any client asks for it, or finds out what it consists of.
 
-use flotilla_raft::RepositoryName;
+use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::Digest;
 
-use super::Fetcher;
+use super::{Cached, Fetcher};
 use crate::blocking::blocking;
 use crate::image::{Descent, Manifest, Platform};
 use crate::oci::extract::Reference;
@@ -12,7 +12,45 @@ use crate::remote::RemoteError;
 /// The most manifests of one image that are fetched. An upstream could nest indexes without end.
 const MANIFESTS_MAX: usize = 1000;
 
+/// The most indexes inside one image that are fetched for a review.
+const NESTED_MAX: usize = 16;
+
 impl Fetcher {
+    /// Stores the indexes inside an image that is here, if there are blocks. Otherwise, a review would not see a blocked
+    /// manifest in one of them.
+    pub(super) async fn store_nested_indexes(&self, cached: &Cached, reference: &str) -> Result<(), RemoteError> {
+        let (consensus, registry) = (&self.0.consensus, self.0.consensus.registry());
+        if registry.kind_revision("block")? == 0 || !consensus.quorum_reachable() {
+            return Ok(());
+        }
+        // Another node may have stored it a moment ago.
+        let _ = consensus.read_barrier().await;
+        let mut descent = Descent::new(match Reference::parse(reference) {
+            Ok(Reference::Digest(digest)) => Some(digest),
+            Ok(Reference::Tag(tag)) => registry.tag(&cached.repository, &tag)?.map(|record| record.digest),
+            Err(_) => None,
+        });
+        while let Some(digest) = descent.next() {
+            if registry.manifest(&cached.repository, &digest)?.is_none_or(|record| record.manifests.is_empty()) {
+                continue;
+            }
+            for entry in self
+                .document(cached, &digest)
+                .await?
+                .manifests
+                .iter()
+                .filter(|entry| entry.is_nested_index())
+                .take(NESTED_MAX)
+            {
+                // One that is blocked or gone must not hide the others.
+                if descent.added() <= NESTED_MAX && self.kept(cached, &Reference::Digest(entry.digest)).await.is_ok() {
+                    descent.add([entry.digest]);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Stores an image with all layers of these platforms, and its signatures. Does nothing if its repository has no upstream.
     ///
     /// # Errors
