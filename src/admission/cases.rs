@@ -44,10 +44,7 @@ impl Case {
         let policies = text(POLICY)?;
         let policies = parse_all(&policies).context(POLICY)?;
         if let Some(other) = policies.iter().find(|document| document.name.kind() != "policy") {
-            bail!(
-                "{POLICY}: {} is not a policy; settings belong in {STATE}, and so does who has signed what",
-                other.name
-            );
+            bail!("{POLICY}: {} is not a policy; settings belong in {STATE}, and so do signatures", other.name);
         }
         let policies = policies.iter().map(|document| Policy::parse(&document.text, 0));
         let policies: Vec<_> = policies.collect::<Result<_, _>>().context(POLICY)?;

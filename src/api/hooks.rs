@@ -96,7 +96,8 @@ async fn skip_events(
         Some(stall) => stall.place,
         None => {
             return Err(HttpError::conflict(format!(
-                "no event of the hook {name} has failed yet, so none is skipped. A request that hangs fails after 30 seconds; --all skips all waiting events now"
+                "no event of the hook {name} has failed yet, so none is skipped. A request that hangs fails after 30 \
+                 seconds; --all skips all waiting events now"
             )));
         }
     };

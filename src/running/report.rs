@@ -13,6 +13,9 @@ use crate::problems::{Problem, ProblemKind};
 /// How many workloads and namespaces are named for an image.
 const USERS_MAX: usize = 10;
 
+/// How many unused exceptions are reported as problems.
+const UNUSED_MAX: usize = 10;
+
 /// The images of all pods and workloads.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RunningImages {
@@ -89,10 +92,10 @@ impl RunningImages {
             let more =
                 if expiring.len() > 1 { format!(", and {} more like it", expiring.len() - 1) } else { String::new() };
             let remedy =
-                "Attest the images again that `flotilla running` marks. Otherwise, their new pods will be denied";
+                "Renew the attestations of the images that `flotilla running` marks. Otherwise, their new pods will be denied";
             Problem::new(ProblemKind::AttestationExpiring, "", format!("{image} is in use, but {expiry}{more}"), remedy)
         });
-        let unused = self.unused_exceptions.iter().take(USERS_MAX).map(|name| {
+        let unused = self.unused_exceptions.iter().take(UNUSED_MAX).map(|name| {
             let remedy = "Correct its patterns, or remove it from the policy";
             Problem::new(ProblemKind::ExceptionUnused, name, format!("no pod or workload needs {name}"), remedy)
         });

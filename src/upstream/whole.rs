@@ -1,4 +1,4 @@
-//! Whole images, for operators: stores one before any client asks for it, or finds out what it consists of.
+//! Whole images, for operators and reviews: stores one before any client asks for it, or finds out what it consists of.
 
 use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::Digest;
@@ -34,14 +34,8 @@ impl Fetcher {
             if registry.manifest(&cached.repository, &digest)?.is_none_or(|record| record.manifests.is_empty()) {
                 continue;
             }
-            for entry in self
-                .document(cached, &digest)
-                .await?
-                .manifests
-                .iter()
-                .filter(|entry| entry.is_nested_index())
-                .take(NESTED_MAX)
-            {
+            let index = self.document(cached, &digest).await?;
+            for entry in index.manifests.iter().filter(|entry| entry.is_nested_index()).take(NESTED_MAX) {
                 // One that is blocked or gone must not hide the others.
                 if descent.added() <= NESTED_MAX && self.kept(cached, &Reference::Digest(entry.digest)).await.is_ok() {
                     descent.add([entry.digest]);

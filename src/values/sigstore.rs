@@ -169,7 +169,7 @@ impl TrustedRoot {
         {
             return Some(format!("none of its transparency logs is valid after {}", day(end)));
         }
-        // One change of the authority shows no rhythm yet.
+        // A single change of the authority says nothing about how often it changes.
         let [_, _, .., newest] = self.starts[..] else { return None };
         let longest = self.starts.windows(2).map(|pair| pair[1] - pair[0]).max()?;
         (time > newest + longest).then(|| {
@@ -203,7 +203,7 @@ impl TrustedRoot {
             (SignedContent::Statement(statement, subject), SignatureContent::DsseEnvelope(envelope))
                 if envelope.payload.as_bytes() == statement =>
             {
-                let subject = Sha256Hash::from_hex(subject.to_string().trim_start_matches("sha256:"));
+                let subject = Sha256Hash::from_hex(&subject.hex());
                 subject.map_err(|_| Unverified::because("its subject has no SHA-256 digest"))?.into()
             }
             (SignedContent::Statement(..), _) => return Err(Unverified::because("its bundle signs something else")),

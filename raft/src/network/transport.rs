@@ -81,7 +81,7 @@ impl Connection {
         self.routes.address(self.target, &self.record)
     }
 
-    /// The newer vote that the target has answered to one of this node, `sent`.
+    /// What to tell openraft about the vote with which the target has answered this node's own, `sent`.
     ///
     /// If it names this node, a copy that has taken its place may have won it. openraft would go on leading in the copy's term, with
     /// its own log. So it gets a vote for another node in that term instead, and steps down.
