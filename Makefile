@@ -99,6 +99,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	$(CHAOS) no-quorum
 	$(CHAOS) clients --count 200
 	$(CHAOS) fairness
+	$(CHAOS) reports
 	$(CHAOS) ci-pushes
 	$(CHAOS) upstreams
 	$(CHAOS) rollout

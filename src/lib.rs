@@ -18,6 +18,7 @@ mod hooks;
 mod http;
 mod image;
 mod incompatible;
+mod inspection;
 mod kubernetes;
 mod lifecycle;
 mod log;
@@ -34,6 +35,7 @@ mod problems;
 #[cfg(any(fuzzing, test))]
 pub mod properties;
 mod remote;
+mod reports;
 mod request_id;
 mod running;
 mod secret;

@@ -322,6 +322,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.upkeep.start(&node.tasks);
     node.uploads.start(&node.tasks);
     node.running.start(&node.tasks);
+    node.inspector.start(&node.tasks);
     node.fetcher.start(&node.tasks);
     node.hooks.start(&node.tasks);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));

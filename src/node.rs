@@ -20,6 +20,7 @@ use crate::http::freshness::Freshness;
 use crate::http::guard::Guard;
 use crate::http::readiness::Readiness;
 use crate::http::record::RequestMetrics;
+use crate::inspection::Inspector;
 use crate::kubernetes::{Installation, Kubernetes, Obstacles};
 use crate::oci::Oci;
 use crate::peer_client::PeerClient;
@@ -53,6 +54,8 @@ pub(crate) struct Node {
     /// Fetches images of other registries.
     pub(crate) fetcher: Fetcher,
     pub(crate) admission: Arc<Admission>,
+    /// Reads signatures, scans and SBOMs for people.
+    pub(crate) inspector: Inspector,
     /// Knows what runs in Kubernetes.
     pub(crate) running: Running,
     pub(crate) guard: Data<Guard>,
@@ -110,6 +113,7 @@ impl Node {
             Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
         Self {
             running: Running::new(blobs.clone(), oci.clone(), fetcher.clone(), admission.clone(), kubernetes),
+            inspector: Inspector::new(consensus.clone(), oci.clone(), upkeep.clone()),
             admission,
             guard: Data::new(guard),
             problems: Problems::default(),

@@ -12,6 +12,7 @@ use crate::admission;
 use crate::documents::{join, parse_all};
 use crate::oci;
 use crate::peer_api;
+use crate::reports;
 use crate::secret;
 use crate::uploads::upload_id;
 
@@ -97,6 +98,21 @@ pub fn documents(text: &str) {
     }
 }
 
+/// A scan, an SBOM or the record of a build: its counts are those of its rows, which are sorted and have no control characters.
+pub fn report(bytes: &[u8]) {
+    let reports::Report { summary, tables } = reports::read(bytes);
+    let counted: u64 = summary.findings.unwrap_or_default().each().map(|(_, count)| count).sum();
+    assert_eq!(counted, tables.findings().count() as u64);
+    assert_eq!(summary.packages.unwrap_or_default(), tables.packages().count() as u64);
+    assert!(tables.findings().is_sorted_by_key(|finding| finding.severity));
+    for finding in tables.findings() {
+        assert!(!format!("{}{}{}", finding.id, finding.package, finding.fixed).contains(char::is_control));
+        let question = reports::Question::Vulnerability(finding.id.to_ascii_uppercase());
+        assert!(tables.answer(&question, 1).findings().next().is_some());
+    }
+    let _ = reports::predicate(bytes);
+}
+
 /// The secret file of a cluster.
 pub fn secret_file(text: &str) {
     let _ = secret::Secret::parse(text);
@@ -135,7 +151,30 @@ mod tests {
         prop::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())
     }
 
+    /// The seeds of the fuzzer, one for each format, with some of their bytes replaced.
+    fn damaged_report() -> impl Strategy<Value = Vec<u8>> {
+        let seeds = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/seeds/reports")).unwrap();
+        let seeds = Vec::from_iter(seeds.map(|seed| std::fs::read(seed.unwrap().path()).unwrap()));
+        let edit = (
+            any::<prop::sample::Index>(),
+            0..4_usize,
+            near(&["\\n", "\\t", "\\u0000", "\"", "null", "[", "{", "<", "&", "é", "@", "://"]),
+        );
+        (prop::sample::select(seeds), prop::collection::vec(edit, 0..4)).prop_map(|(mut bytes, edits)| {
+            for (place, removed, text) in edits {
+                let start = place.index(bytes.len());
+                bytes.splice(start..bytes.len().min(start + removed), text.bytes());
+            }
+            bytes
+        })
+    }
+
     proptest! {
+        #[test]
+        fn report(bytes in damaged_report()) {
+            super::report(&bytes);
+        }
+
         #[test]
         fn path(text in near(&["/v2/", "/", "a", "tags/list", "manifests/", "blobs/", "uploads/", "referrers/", "..", "%2f", "%00", "%c0%af", "_catalog", "sha256:"])) {
             super::path(&text);

@@ -42,6 +42,21 @@ pub(crate) fn duration(duration: Duration) -> String {
     if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
 }
 
+/// The largest unit of a duration, as in `3h ago`.
+pub(crate) fn passed(time: Duration) -> String {
+    format!("{} ago", duration(Duration::from_secs(time.as_secs())).split(' ').next().unwrap_or_default())
+}
+
+/// Reads a time in RFC 3339 format, as a duration since the Unix epoch.
+pub(crate) fn parse(time: &str) -> Option<Duration> {
+    humantime::parse_rfc3339(time).ok()?.duration_since(UNIX_EPOCH).ok()
+}
+
+/// How long ago a time in RFC 3339 format was, by the clock of this machine.
+pub(crate) fn ago(time: &str) -> String {
+    parse(time).map_or_else(|| time.to_owned(), |time| passed(now().saturating_sub(time)))
+}
+
 /// `expires at …` or `expired at …`, for a time since the Unix epoch.
 pub(crate) fn expiry(ends: Duration) -> String {
     let verb = if ends > now() { "expires" } else { "expired" };

@@ -30,6 +30,7 @@ pub mod ports;
 pub mod process;
 pub mod proxy;
 pub mod raw;
+pub mod reports;
 pub mod scenarios;
 pub mod signing;
 pub mod tools;

@@ -156,6 +156,12 @@ enum Scenario {
         #[arg(long, default_value_t = 10_000)]
         pushes: usize,
     },
+    /// Measures pages and searches with large and many scans and SBOMs.
+    Reports {
+        /// How many images run.
+        #[arg(long, default_value_t = 1000)]
+        images: usize,
+    },
     /// Finds images in the web pages with a browser, and compares them.
     Pages {
         /// Save screenshots of all pages in this directory.
@@ -272,6 +278,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Peers => scenarios::peers::peers().await,
         Scenario::Placement => scenarios::placement::placement().await,
         Scenario::CiPushes { pushes } => scenarios::ci_pushes(pushes, seed).await,
+        Scenario::Reports { images } => scenarios::reports(images).await,
         Scenario::Pages { screenshots } => scenarios::pages(screenshots.as_deref()).await,
         Scenario::Upstreams { clients, mib, quota_mib } => scenarios::upstreams(clients, mib, quota_mib, seed).await,
         Scenario::LimitedImport { tags, pulls } => scenarios::limited_import(tags, pulls).await,

@@ -91,6 +91,9 @@ pub const KEYLESS_SIGNERS: u32 = 7;
 /// A rule of a policy can have exceptions, and a policy can leave the pods of some ServiceAccounts unpinned.
 pub const EXCEPTIONS: u32 = 7;
 
+/// Retention rules can limit the number of scans.
+pub const OLD_SCANS: u32 = 7;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

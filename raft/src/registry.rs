@@ -143,6 +143,23 @@ impl Registry {
         self.row(&keys::manifest(repository, digest))
     }
 
+    /// Up to `limit` manifests of a repository whose digests' keys begin like this.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn manifests_beginning(
+        &self,
+        repository: &RepositoryName,
+        beginning: &[u8],
+        limit: usize,
+    ) -> Result<Vec<Digest>, StorageError> {
+        let prefix = keys::manifests(repository);
+        let digest = |(key, _): (Vec<u8>, Vec<u8>)| {
+            Digest::from_key(&key[prefix.len()..]).ok_or_else(|| StorageError::corrupt("key of a manifest"))
+        };
+        self.store.scan(&[&prefix, beginning].concat(), None, limit)?.into_iter().map(digest).collect()
+    }
+
     /// A blob of the repository by its digest.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use super::decide::{Decision, Effect, Reason, Subject, decide_pod};
 use super::lookups::Lookups;
 use super::standing::Standing;
 use super::state::AsOf;
+pub(crate) use super::state::PlannedImage;
 use crate::documents::Document;
 use crate::documents::images::ImageRules;
 use crate::documents::policy::{Mode, Policy};
@@ -132,6 +133,44 @@ impl Admission {
         wanted.dedup();
         let lookups = Lookups::for_preview(self, &*self.image_rules().await?, &wanted, PATIENCE).await;
         self.decide_all(images, assumption, lookups).await
+    }
+
+    /// Why a pod with a promoted image would be refused in a namespace under every name of its repository; `None` if it would be
+    /// admitted. `host` is the name of this registry if the settings have none.
+    ///
+    /// # Errors
+    /// No decision is possible.
+    pub(crate) async fn refusal_of_planned(
+        self: &Arc<Self>,
+        planned: PlannedImage,
+        namespace: &str,
+        host: &str,
+    ) -> Result<Option<String>, HttpError> {
+        let (admission, lookups) = (self.clone(), Lookups::within(self, PATIENCE).offline());
+        let (namespace, guessed) = (namespace.to_owned(), format!("{host}/{}", planned.target));
+        blocking_http(move || {
+            let Standing { revision, documents, .. } = admission.decidable()?;
+            let (mut names, mut refusal) = (Vec::from_iter(documents.rules.names_of(&planned.target)), None);
+            let advice = if names.is_empty() { "; the settings have no registry_names" } else { "" };
+            names.extend(names.is_empty().then_some(guessed));
+            let mut facts = AsOf::new(admission.consensus.registry().clone(), documents, revision, &lookups);
+            facts.planned = Some(planned.clone());
+            for name in names {
+                let pod = Subject::pod(&namespace, &format!("{name}:{}", planned.tag), planned.time_ms);
+                let by_digest = format!("{name}:{}@{}", planned.tag, planned.digest);
+                let Some(reason) = PodVerdict::of(&facts, pod, false)?.refusal else { return Ok(None) };
+                // A policy may only want pods to name the digest.
+                if PodVerdict::of(&facts, Subject::pod(&namespace, &by_digest, planned.time_ms), false)?
+                    .refusal
+                    .is_none()
+                {
+                    return Ok(None);
+                }
+                refusal.get_or_insert(format!("{reason}{advice}"));
+            }
+            Ok::<_, HttpError>(refusal)
+        })
+        .await
     }
 
     async fn decide_all(

@@ -21,6 +21,18 @@ use crate::signatures::{Cause, Proof, Shortfall, Unusable};
 /// How many changes during a decision are examined. With more, it is made again.
 const CHANGES_MAX: usize = 1000;
 
+/// An image that is about to be promoted.
+#[derive(Debug, Clone)]
+pub(crate) struct PlannedImage {
+    /// The repository that has it, and its signatures.
+    pub(crate) source: RepositoryName,
+    pub(crate) target: RepositoryName,
+    pub(crate) tag: Tag,
+    pub(crate) digest: Digest,
+    /// When it arrives in the target, in milliseconds since the Unix epoch.
+    pub(crate) time_ms: u64,
+}
+
 /// The state of this node at an applied revision. Its methods block.
 pub(crate) struct AsOf<'a> {
     registry: Registry,
@@ -31,11 +43,18 @@ pub(crate) struct AsOf<'a> {
     has_missed: Cell<bool>,
     /// Whether attestations that [expire soon](Demand::notice) count as expired.
     pub(super) looks_ahead: Cell<bool>,
+    /// An image that counts as promoted.
+    pub(super) planned: Option<PlannedImage>,
 }
 
 impl<'a> AsOf<'a> {
     pub(super) fn new(registry: Registry, documents: Compiled, revision: u64, lookups: &'a Lookups) -> Self {
-        Self { registry, documents, revision, lookups, has_missed: Cell::new(false), looks_ahead: Cell::new(false) }
+        let (has_missed, looks_ahead) = (Cell::new(false), Cell::new(false));
+        Self { registry, documents, revision, lookups, has_missed, looks_ahead, planned: None }
+    }
+
+    fn planned_in(&self, repository: &RepositoryName) -> Option<&PlannedImage> {
+        self.planned.as_ref().filter(|planned| planned.target == *repository)
     }
 
     /// Whether a statement that was not found may have existed at this revision, or has been fetched since. The state only
@@ -105,8 +124,10 @@ impl<'a> AsOf<'a> {
             image.repository.iter().chain(signers.iter().flat_map(|signer| &signer.repository)).collect();
         repositories.sort();
         repositories.dedup();
+        let planned = image.repository.as_ref().and_then(|target| self.planned_in(target));
         let mut is_signed = |subject: &Digest| {
-            for repository in &repositories {
+            let source = planned.filter(|planned| planned.digest == *subject).map(|planned| &planned.source);
+            for repository in repositories.iter().copied().chain(source) {
                 if is_enough(repository, subject)? {
                     return Ok(true);
                 }
@@ -138,6 +159,9 @@ impl Facts for AsOf<'_> {
     }
 
     fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, StorageError> {
+        if let Some(planned) = self.planned_in(repository).filter(|planned| planned.tag == *tag) {
+            return Ok(Some(planned.digest));
+        }
         let stored = self.registry.tag_at(repository, tag, self.revision)?.and_then(|(_, version)| version.digest);
         Ok(stored.or_else(|| self.lookups.blocked_at_upstream(repository, tag)))
     }
@@ -151,11 +175,13 @@ impl Facts for AsOf<'_> {
         let former = self.registry.former_manifest(repository, digest)?;
         let former =
             former.filter(|former| former.record.revision <= self.revision && self.revision < former.deleted_at);
-        Ok(former.map(|former| former.record.time_ms))
+        let planned = self.planned_in(repository).filter(|planned| planned.digest == *digest);
+        Ok(former.map(|former| former.record.time_ms).or(planned.map(|planned| planned.time_ms)))
     }
 
     fn tag_was(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, StorageError> {
-        self.registry.tag_was(repository, tag, digest, self.revision)
+        let is_planned = self.planned_in(repository).is_some_and(|it| it.tag == *tag && it.digest == *digest);
+        Ok(is_planned || self.registry.tag_was(repository, tag, digest, self.revision)?)
     }
 
     fn block(&self, image: &Known) -> Result<Option<(Arc<Block>, Blocked)>, StorageError> {

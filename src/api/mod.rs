@@ -11,10 +11,13 @@ pub(crate) mod documents;
 pub(crate) mod former;
 pub(crate) mod gc;
 pub(crate) mod hooks;
+pub(crate) mod image_names;
 pub(crate) mod images;
+pub(crate) mod inspection;
 pub(crate) mod metrics;
 pub(crate) mod nodes;
 mod probes;
+pub(crate) mod promotions;
 pub(crate) mod report;
 pub(crate) mod repositories;
 pub(crate) mod retention;
@@ -55,7 +58,8 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     former::configure(routes);
     routes.service(audit::search_audit);
     routes.service(tags::tag_history).service(tags::roll_back_tag).service(transaction::transact).service(watch::watch);
-    routes.service(images::list_images);
+    routes.service(images::list_images).service(image_names::resolve_image);
+    routes.service(inspection::inspect_image).service(inspection::describe_tags).service(promotions::promote);
 }
 
 /// Proposes a change and returns its revision.

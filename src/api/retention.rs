@@ -1,5 +1,7 @@
 //! The HTTP API for retention: which tags the rules delete.
 
+use std::sync::Arc;
+
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -10,6 +12,7 @@ use crate::documents::delegation::is_retention;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
+use crate::inspection::OldScans;
 use crate::node::Node;
 use crate::shares;
 use crate::timestamp::rfc3339;
@@ -33,6 +36,14 @@ pub(crate) struct RetentionPlan {
     /// The time before which no tag is deleted because the rules are new, in RFC 3339 format. Null once it has passed, and
     /// in a preview.
     pub(crate) deletes_from: Option<String>,
+    /// The manifests of scans that the rules under `scans` delete, as `REPOSITORY@DIGEST`. Up to 1,000 of them.
+    #[serde(default)]
+    pub(crate) scans: Vec<String>,
+    #[serde(default)]
+    pub(crate) scans_total: u64,
+    /// Whether there may be more of them, because not all could be read in time.
+    #[serde(default)]
+    pub(crate) has_unread_scans: bool,
 }
 
 /// A tag that no retention rule keeps.
@@ -63,6 +74,9 @@ pub(crate) struct RetentionImage {
 pub(crate) struct RetentionReport {
     /// The number of deleted tags.
     pub(crate) deleted: u64,
+    /// The number of deleted scans.
+    #[serde(default)]
+    pub(crate) deleted_scans: u64,
 }
 
 /// Registers the routes.
@@ -76,9 +90,10 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
+    let scans = node.inspector.old_scans(None).await?;
     let _turn = shares::turn().await?;
     let expired = node.upkeep.expired_tags(PLAN_MAX).await?;
-    Ok(at_revision(revision, freshness, &plan_of(expired)))
+    Ok(at_revision(revision, freshness, &plan_of(expired, scans)))
 }
 
 /// Lists the tags that these retention rules would delete. Applies nothing, and lists no images without a tag.
@@ -99,13 +114,19 @@ async fn preview_retention(
     let freshness = node.catch_up().await?;
     let (rules, _) = retention_with(&node, documents, Vec::new()).await?;
     let revision = node.consensus.applied_index();
+    let rules = Arc::new(rules);
+    let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = shares::turn().await?;
     // When images without a tag are due follows from the rules in force, so that would mislead.
-    let expired = node.upkeep.expired_if(rules.into(), PLAN_MAX).await?;
-    Ok(at_revision(revision, freshness, &plan_of(Expired { untagged: Vec::new(), untagged_total: 0, ..expired })))
+    let expired = node.upkeep.expired_if(rules, PLAN_MAX).await?;
+    Ok(at_revision(
+        revision,
+        freshness,
+        &plan_of(Expired { untagged: Vec::new(), untagged_total: 0, ..expired }, scans),
+    ))
 }
 
-fn plan_of(expired: Expired) -> RetentionPlan {
+fn plan_of(expired: Expired, scans: OldScans) -> RetentionPlan {
     let tags = expired.tags.into_iter().map(|one| RetentionTag {
         repository: one.repository.into(),
         tag: one.tag.to_string(),
@@ -126,14 +147,23 @@ fn plan_of(expired: Expired) -> RetentionPlan {
         untagged: untagged.collect(),
         untagged_total: expired.untagged_total,
         deletes_from: expired.notice_ends_ms.map(rfc3339),
+        scans: scans
+            .manifests
+            .iter()
+            .take(PLAN_MAX)
+            .map(|(repository, digest)| format!("{repository}@{digest}"))
+            .collect(),
+        scans_total: scans.manifests.len() as u64,
+        has_unread_scans: scans.is_incomplete,
     }
 }
 
-/// Deletes the tags that no retention rule keeps, without waiting for the leader to do it.
+/// Deletes the tags and scans that no retention rule keeps, without waiting for the leader to do it.
 #[utoipa::path(responses((status = 200, body = RetentionReport), (status = 503, description = "No quorum")))]
 #[post("/api/v1/retention/run")]
 async fn run_retention(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     node.consensus.read_barrier().await?;
     let deleted = node.upkeep.delete_expired_tags().await?;
-    Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &RetentionReport { deleted }))
+    let deleted_scans = node.inspector.delete_old_scans().await?;
+    Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &RetentionReport { deleted, deleted_scans }))
 }

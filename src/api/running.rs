@@ -14,10 +14,12 @@ use super::documents::{documents_in, refused};
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::http::body::read_body;
 use crate::http::error::HttpError;
-use crate::http::request::query_all;
+use crate::http::request::{query, query_all};
 use crate::http::revision::at_revision;
+use crate::http::view::View;
 use crate::node::Node;
-use crate::running::{RunningImages, StoppedImage};
+use crate::reports::Question;
+use crate::running::{Exposure, RunningImages, StoppedImage};
 use crate::values::registry_host::registry_of;
 
 /// The maximum size of a request to fetch an image, in bytes.
@@ -25,7 +27,7 @@ const FETCH_MAX: u64 = 64 << 10;
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
-    routes.service(list_running).service(fetch_running).service(preview_documents);
+    routes.service(list_running).service(search_running).service(fetch_running).service(preview_documents);
 }
 
 /// An image to store.
@@ -60,6 +62,27 @@ async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let freshness = node.catch_up().await?;
     let images = node.running.images(&mirrored).await?;
     Ok(at_revision(images.revision, freshness, &images))
+}
+
+/// Searches the scans and SBOMs of the images of all pods and workloads. Takes either `cve` or `package`.
+#[utoipa::path(
+    params(
+        ("cve" = Option<String>, Query, description = "The id of a vulnerability, such as `CVE-2026-1234`"),
+        ("package" = Option<String>, Query, description = "A part of a package's name, or `NAME@VERSION`"),
+    ),
+    responses((status = 200, body = Exposure), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
+)]
+#[get("/api/v1/running/search")]
+async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let question = match (query(&request, "cve"), query(&request, "package")) {
+        (Some(id), None) => Question::vulnerability(&id).map_err(|reason| refused(format_args!("cve: {reason}")))?,
+        (None, Some(name)) => Question::package(&name).map_err(|reason| refused(format_args!("package: {reason}")))?,
+        _ => return Err(refused("ask for either `cve` or `package`")),
+    };
+    let freshness = node.catch_up().await?;
+    let revision = node.consensus.applied_index();
+    let exposure = node.running.exposure(&node.inspector, &View::of(&request)?, question).await?;
+    Ok(at_revision(revision, freshness, &exposure))
 }
 
 /// Fetches an image from its upstream, with all layers for the platforms in use. Responds when it is stored.

@@ -10,6 +10,7 @@ use futures::{StreamExt, stream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout_at};
 
+use super::copies::CopyError;
 use super::file::local_file;
 use super::placement;
 use super::{BlobError, Blobs};
@@ -85,6 +86,26 @@ impl Blobs {
         // Other nodes sync their disks while this one does.
         replication.replicate_to(wanted.replicas.saturating_sub(1).max(self.needed_others(wanted)));
         self.store_locally(bytes, digest).await?;
+        Ok(replication)
+    }
+
+    /// Reads a blob from any node, and begins to replicate it for a repository that needs more copies than it has.
+    ///
+    /// # Errors
+    /// It cannot be read, or this node's disk failed.
+    pub(crate) async fn store_again(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+        size: u64,
+    ) -> Result<Replication, BlobError> {
+        self.require_room().await?;
+        let mut replication = Replication::new(self, digest, size, ReplicaSource::File, self.redundancy(repository));
+        match self.receive_blob(digest, self.read(&digest, size, 0..size).await?).await {
+            Ok(_) => replication.count_or_send(Vec::new()),
+            Err(CopyError::Storage(error) | CopyError::Seal(SealError::Storage(error))) => return Err(error.into()),
+            Err(_) => return Err(BlobError::Unreachable),
+        }
         Ok(replication)
     }
 

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::ValueEnum as _;
-use flotilla_storage::Digest;
 use reqwest::Method;
 
 use super::access::full_name;
 use super::api::{self, Query};
+use super::image_names::{self, Digestible};
 use super::input;
 use super::output::{self, complain};
 use crate::api::audit::AuditRecords;
@@ -30,9 +30,10 @@ pub(super) struct Audit {
     #[arg(long, value_name = "GLOB")]
     repository: Option<String>,
 
-    /// Only requests for this manifest or blob, also by a tag. May be repeated
-    #[arg(long, value_parser = input::digest)]
-    digest: Vec<Digest>,
+    /// Only requests for this manifest or blob, also by a tag. An image with a tag or a short digest stands for its manifest. May be
+    /// repeated
+    #[arg(long, value_parser = image_names::digest)]
+    digest: Vec<Digestible>,
 
     /// Only requests that read something, that change something, or that were refused
     #[arg(long)]
@@ -60,11 +61,15 @@ impl Audit {
         parameters.extend_pairs(self.until.iter().map(|until| ("until", until)));
         parameters.extend_pairs(self.who.iter().map(|who| ("who", full_name(who))));
         parameters.extend_pairs(self.repository.iter().map(|repository| ("repository", repository)));
-        parameters.extend_pairs(self.digest.iter().map(|digest| ("digest", digest.to_string())));
         let action = self.action.and_then(|action| action.to_possible_value());
         parameters.extend_pairs(action.iter().map(|action| ("action", action.get_name())));
-        let path = format!("/api/v1/audit?{}", parameters.finish());
-        let answer = api::run(self.query.print(Method::GET, &path, |found: &AuditRecords| table(found)))?;
+        let answer = api::run(async {
+            for digest in &self.digest {
+                parameters.append_pair("digest", &digest.digest(&self.query.node).await?.to_string());
+            }
+            let path = format!("/api/v1/audit?{}", parameters.finish());
+            self.query.print(Method::GET, &path, |found: &AuditRecords| table(found)).await
+        })?;
         if answer.records.is_empty() {
             complain("no records match; nodes with auth = off keep none");
             // A name of a repository may look like that of a host, too, so this is only a hint.

@@ -12,6 +12,7 @@ use serde_json::json;
 use super::api::{self, Failure, Node};
 use super::confirm;
 use super::documents::{tell_changes, texts};
+use super::image_names;
 use super::output::{Format, complain, counted, say};
 use crate::api::audit::AuditRecords;
 use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
@@ -92,7 +93,7 @@ pub(super) struct Unblock {
 
 fn image(text: &str) -> Result<String, String> {
     let text = without_scheme(bare(text));
-    BlockTarget::parse(text).map(|_| text.to_owned())
+    if image_names::is_short(text) { Ok(text.to_owned()) } else { BlockTarget::parse(text).map(|_| text.to_owned()) }
 }
 
 fn time(text: &str) -> Result<String, &'static str> {
@@ -140,8 +141,11 @@ async fn read(node: &Node, name: &str) -> Result<Option<(Block, HeaderValue)>, F
 }
 
 impl BlockCommand {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        api::run(self.block())
+    pub(super) fn run(mut self) -> anyhow::Result<ExitCode> {
+        api::run(async {
+            self.image = image_names::completed(&self.node, &self.image).await?;
+            self.block().await
+        })
     }
 
     async fn block(&self) -> anyhow::Result<ExitCode> {
@@ -294,8 +298,12 @@ fn version_line(PlannedVersion { digest, since, current, blocked }: &PlannedVers
 }
 
 impl Unblock {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        api::run(self.unblock()).map(|()| ExitCode::SUCCESS)
+    pub(super) fn run(mut self) -> anyhow::Result<ExitCode> {
+        api::run(async {
+            self.image = image_names::completed(&self.node, &self.image).await?;
+            self.unblock().await
+        })
+        .map(|()| ExitCode::SUCCESS)
     }
 
     async fn unblock(&self) -> anyhow::Result<()> {

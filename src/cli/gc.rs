@@ -3,11 +3,10 @@
 use std::process::ExitCode;
 
 use bytesize::ByteSize;
-use flotilla_storage::Digest;
 use reqwest::Method;
 
 use super::api::{self, Query};
-use super::input;
+use super::image_names::{self, Digestible};
 use super::output::{counted, table};
 use crate::api::gc::{DigestUse, GcPlan, GcReport, Unused};
 
@@ -24,9 +23,9 @@ pub(super) enum Gc {
 /// Print what uses a digest, or when it will be deleted
 #[derive(Debug, clap::Args)]
 pub(super) struct Explain {
-    /// The digest of a blob or manifest
-    #[arg(value_parser = input::digest)]
-    digest: Digest,
+    /// The digest of a blob or manifest, or an image by its tag or short digest
+    #[arg(value_parser = image_names::digest)]
+    digest: Digestible,
 
     #[command(flatten)]
     query: Query,
@@ -39,7 +38,7 @@ impl Gc {
                 Self::Plan(query) => query.print(Method::GET, "/api/v1/gc/plan", plan).await.map(drop),
                 Self::Run(query) => query.print(Method::POST, "/api/v1/gc/run", report).await.map(drop),
                 Self::Explain(Explain { digest, query }) => {
-                    let path = format!("/api/v1/gc/blobs/{digest}");
+                    let path = format!("/api/v1/gc/blobs/{}", digest.digest(&query.node).await?);
                     query.print(Method::GET, &path, |found| explanation(found).join("\n")).await.map(drop)
                 }
             }

@@ -4,12 +4,13 @@ use clap::Command;
 use clap::builder::StyledStr;
 
 /// Each heading with its commands. The reference in the manual has the same order.
-pub(super) const GROUPS: [(&str, &[&str]); 9] = [
+pub(super) const GROUPS: [(&str, &[&str]); 10] = [
     ("Log in", &["login", "logout", "whoami", "registry"]),
     ("Run nodes", &["dev", "serve", "check-config", "secret", "ca"]),
     ("Operate the cluster", &["status", "cluster", "node", "drill", "scrub", "fsck"]),
     ("Change settings, rules and policies", &["apply", "get", "history", "rollback", "delete"]),
-    ("Manage images", &["repository", "tag", "watch", "hook", "retention", "gc", "block", "unblock"]),
+    ("Find and ship images", &["repository", "tag", "inspect", "promote"]),
+    ("Manage images", &["watch", "hook", "retention", "gc", "block", "unblock"]),
     ("Control access", &["user", "robot", "access", "audit"]),
     ("Back up and migrate", &["export", "import"]),
     ("Work with Kubernetes", &["policy", "running", "node-setup", "credential-provider"]),

@@ -19,13 +19,16 @@ mod data_dir;
 mod dev;
 mod documents;
 mod drill;
+mod exposure;
 mod former;
 mod fsck;
 mod gc;
 mod habits;
 mod help;
 mod hook;
+mod image_names;
 mod input;
+mod inspect;
 #[cfg(test)]
 mod json_tests;
 mod login;
@@ -35,6 +38,7 @@ mod output;
 mod password;
 mod policy;
 mod progress;
+mod promote;
 #[cfg(test)]
 mod reference_tests;
 mod remembered;
@@ -49,6 +53,7 @@ mod stopped;
 #[cfg(test)]
 mod surface_tests;
 mod tag;
+mod tag_list;
 mod watch;
 
 use std::ffi::OsString;
@@ -126,6 +131,8 @@ enum Command {
     Audit(audit::Audit),
     #[command(subcommand)]
     Tag(tag::TagCommand),
+    Inspect(inspect::Inspect),
+    Promote(promote::Promote),
     Watch(watch::Watch),
     Completions(completions::Completions),
 }
@@ -191,6 +198,8 @@ pub(crate) fn run() -> ExitCode {
         Command::Access(access) => access.run(),
         Command::Audit(audit) => audit.run(),
         Command::Tag(tag) => tag.run(),
+        Command::Inspect(inspect) => inspect.run(),
+        Command::Promote(promote) => promote.run(),
         Command::Watch(watch) => watch.run(),
         Command::Completions(completions) => completions.run(Cli::command()),
     };

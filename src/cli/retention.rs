@@ -40,7 +40,10 @@ impl Retention {
             match self {
                 Self::Plan(plan) => plan.run().await,
                 Self::Run(query) => {
-                    let text = |report: &RetentionReport| format!("Deleted {}.", counted(report.deleted, "tag"));
+                    let text = |report: &RetentionReport| match report.deleted_scans {
+                        0 => format!("Deleted {}.", counted(report.deleted, "tag")),
+                        scans => format!("Deleted {} and {}.", counted(report.deleted, "tag"), counted(scans, "scan")),
+                    };
                     query.print(Method::POST, "/api/v1/retention/run", text).await.map(drop)
                 }
             }
@@ -67,8 +70,12 @@ impl Plan {
             "this node runs an earlier release, which cannot try rules: apply them, and read the plan within an hour"
         );
         self.query.show(&api::accepted(response).await?.json().await?, |found: &RetentionPlan| {
-            let start = if found.total > 0 { " Deletion begins an hour after you apply these rules." } else { "" };
-            format!("{}{start}", tags(found))
+            let start = if found.total + found.scans_total > 0 {
+                " Deletion begins an hour after you apply these rules."
+            } else {
+                ""
+            };
+            format!("{}{start}", tags_and_scans(found))
         })
     }
 }
@@ -76,7 +83,10 @@ impl Plan {
 /// Says what rules that were just applied will delete.
 pub(super) async fn warn_of_deletions(node: &Node) {
     match node.get::<RetentionPlan>(PLAN).await {
-        Ok((RetentionPlan { total: 0, .. }, _)) => {}
+        Ok((RetentionPlan { total: 0, scans_total: 0, .. }, _)) => {}
+        Ok((RetentionPlan { total: 0, scans_total, .. }, _)) => {
+            complain(format_args!("warning: in an hour, these rules delete {}", counted(scans_total, "old scan")));
+        }
         Ok((RetentionPlan { total, .. }, _)) => complain(format_args!(
             "warning: in an hour, these rules delete {}; `flotilla retention plan` lists them",
             counted(total, "tag")
@@ -86,7 +96,7 @@ pub(super) async fn warn_of_deletions(node: &Node) {
 }
 
 fn plan(plan: &RetentionPlan) -> String {
-    let tags = tags(plan);
+    let tags = tags_and_scans(plan);
     if plan.untagged_total == 0 {
         return tags;
     }
@@ -96,6 +106,16 @@ fn plan(plan: &RetentionPlan) -> String {
     }
     let more = if plan.untagged_total > plan.untagged.len() as u64 { "\n… and more" } else { "" };
     format!("{tags}\n\n{}{more}", table.trim_fmt())
+}
+
+fn tags_and_scans(plan: &RetentionPlan) -> String {
+    let least = if plan.has_unread_scans { "At least " } else { "" };
+    let scans = format!("{least}{} would be deleted; --json lists them.", counted(plan.scans_total, "old scan"));
+    match (plan.total, plan.scans_total) {
+        (_, 0) if !plan.has_unread_scans => tags(plan),
+        (0, _) => format!("No retention rule deletes a tag now. {scans}"),
+        _ => format!("{} {scans}", tags(plan)),
+    }
 }
 
 fn tags(plan: &RetentionPlan) -> String {

@@ -6,9 +6,11 @@ use std::process::ExitCode;
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Query};
+use super::exposure;
 use super::output::{complain, table};
 use crate::api::running::WantedImage;
 use crate::documents::image_reference::ImageReference;
+use crate::reports::Question;
 use crate::running::{RunningImage, RunningImages};
 use crate::values::registry_host::registry_of;
 
@@ -16,6 +18,8 @@ use crate::values::registry_host::registry_of;
 ///
 /// An image would start if all its layers for the platforms of the machines are stored here, machines pull it from here, and
 /// policies admit it.
+///
+/// With --cve or --package, searches the scans and SBOMs of these images instead, and says which images have none.
 #[derive(Debug, clap::Args)]
 pub(super) struct RunningCommand {
     /// First store what is missing of cached images, one after the other. If an upstream limits pulls, its other images are left
@@ -28,12 +32,23 @@ pub(super) struct RunningCommand {
     #[arg(long, value_name = "REGISTRY", value_parser = |text: &str| registry_of(text).map_err(|invalid| invalid.to_string()))]
     mirrored: Vec<String>,
 
+    /// List the images whose scans have this vulnerability, such as CVE-2026-1234
+    #[arg(long, value_name = "ID", value_parser = Question::vulnerability, conflicts_with_all = ["package", "fetch", "mirrored"])]
+    cve: Option<Question>,
+
+    /// List the images with a package whose name contains this text. NAME@VERSION also compares the beginning of the version
+    #[arg(long, value_name = "NAME", value_parser = Question::package, conflicts_with_all = ["fetch", "mirrored"])]
+    package: Option<Question>,
+
     #[command(flatten)]
     query: Query,
 }
 
 impl RunningCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        if let Some(question) = self.cve.as_ref().or(self.package.as_ref()) {
+            return api::run(exposure::search(&self.query, question)).map(|()| ExitCode::SUCCESS);
+        }
         api::run(async {
             let (mut is_complete, fetched) =
                 if self.fetch { self.fetch(&self.list().await?.images).await? } else { (true, BTreeSet::new()) };

@@ -4,18 +4,18 @@ use std::fmt;
 use std::process::ExitCode;
 use std::str::FromStr;
 
+use anyhow::Context as _;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use reqwest::{Method, RequestBuilder};
-use serde::Deserialize;
-use serde_json::json;
 
 use super::api::{self, Node, Query};
-use super::input;
-use super::output::{Format, say, table};
+use super::output::{Format, table};
+use super::tag_list::List;
+use super::{image_names, input};
 use crate::api::tags::{Rollback as RollbackTo, RolledBack, TagHistory};
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
-use crate::values::name;
+use crate::image::{ImageName, Pointer};
 
 /// List tags, show their history, and change them
 #[derive(Debug, clap::Subcommand)]
@@ -25,20 +25,6 @@ pub(super) enum TagCommand {
     Rollback(Rollback),
     Move(Move),
     Delete(DeleteTags),
-}
-
-/// Print the tags of a repository, one per line
-#[derive(Debug, clap::Args)]
-pub(super) struct List {
-    /// The repository
-    #[arg(value_parser = input::repository)]
-    repository: RepositoryName,
-
-    #[command(flatten)]
-    format: Format,
-
-    #[command(flatten)]
-    node: Node,
 }
 
 /// Print the history of a tag, newest first
@@ -77,8 +63,8 @@ pub(super) struct Rollback {
 /// Change several tags at once: all of them or none
 #[derive(Debug, clap::Args)]
 pub(super) struct Move {
-    /// A tag and its new digest, or `-` to delete the tag
-    #[arg(value_name = "REPOSITORY:TAG=DIGEST", required = true)]
+    /// A tag and its new image in the same repository: another tag, or a digest of at least 12 digits. `-` deletes the tag
+    #[arg(value_name = "REPOSITORY:TAG=IMAGE", required = true)]
     changes: Vec<Change>,
 
     #[command(flatten)]
@@ -125,29 +111,39 @@ impl FromStr for TagName {
     }
 }
 
-/// `repository:tag=digest`
+/// `repository:tag=image`
 #[derive(Debug, Clone)]
 struct Change {
     name: TagName,
-    digest: Option<Digest>,
+    image: Option<Pointer>,
 }
 
 impl FromStr for Change {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, digest) = text.split_once('=').ok_or("must have the form repository:tag=digest")?;
-        let digest = match digest {
-            "-" => None,
-            digest => Some(input::digest(digest).map_err(|error| format!("digest: {error}"))?),
+        let (name, image) = text.split_once('=').ok_or("must have the form repository:tag=image")?;
+        let name: TagName = name.parse()?;
+        let image = match (image, input::digest(image)) {
+            ("-", _) => None,
+            (_, Ok(digest)) => Some(Pointer::Digest(digest)),
+            (other, Err(_))
+                if other.starts_with("sha256:") || other.starts_with("sha512:") || !other.contains([':', '@', '/']) =>
+            {
+                Some(other.parse()?)
+            }
+            (other, Err(_)) => match image_names::image(other)? {
+                named if named.path == name.repository.as_str() && named.pointer().is_some() => named.pointer(),
+                named => {
+                    return Err(format!(
+                        "{named} is not an image of {}: use `flotilla promote {named} {name}`",
+                        name.repository
+                    ));
+                }
+            },
         };
-        Ok(Self { name: name.parse()?, digest })
+        Ok(Self { name, image })
     }
-}
-
-#[derive(Deserialize)]
-struct TagPage {
-    tags: Vec<String>,
 }
 
 impl TagCommand {
@@ -159,38 +155,12 @@ impl TagCommand {
                 Self::Rollback(rollback) => rollback.run().await,
                 Self::Move(change) => change.run().await,
                 Self::Delete(DeleteTags { tags, format, node }) => {
-                    let changes = tags.into_iter().map(|name| Change { name, digest: None }).collect();
+                    let changes = tags.into_iter().map(|name| Change { name, image: None }).collect();
                     Move { changes, format, node }.run().await
                 }
             }
         })?;
         Ok(ExitCode::SUCCESS)
-    }
-}
-
-impl List {
-    async fn run(self) -> anyhow::Result<()> {
-        let mut next = Some(format!("/v2/{}/tags/list?stored=true", self.repository));
-        let mut tags = Vec::new();
-        while let Some(path) = next {
-            let (page, after): (TagPage, _) =
-                self.node.get(&path).await.map_err(|error| with_advice(error, &self.repository))?;
-            if self.format.is_json() {
-                tags.extend(page.tags);
-            } else {
-                page.tags.into_iter().for_each(say);
-            }
-            next = after;
-        }
-        self.format.report(&json!({ "repository": self.repository, "tags": tags }))
-    }
-}
-
-/// A name that begins with a registry is valid, so the mistake only shows when the repository does not exist.
-fn with_advice(error: anyhow::Error, repository: &RepositoryName) -> anyhow::Error {
-    match name::without_registry(repository.as_str()).filter(|_| error.to_string().contains("NAME_UNKNOWN")) {
-        Some(advice) => anyhow::anyhow!("{error}; {advice}"),
-        None => error,
     }
 }
 
@@ -232,29 +202,31 @@ impl Rollback {
 
 impl Move {
     async fn run(self) -> anyhow::Result<()> {
-        let change = |Change { name, digest }: &Change| TagChange {
-            repository: name.repository.to_string(),
-            tag: name.tag.to_string(),
-            digest: digest.map(|digest| digest.to_string()),
-            ..TagChange::default()
-        };
-        let body = Transaction { changes: self.changes.iter().map(change).collect() };
+        let mut body = Transaction { changes: Vec::new() };
+        for Change { name, image } in &self.changes {
+            let digest = match image {
+                Some(image) => Some(name.resolve(&self.node, image).await?.to_string()),
+                None => None,
+            };
+            let (repository, tag) = (name.repository.to_string(), name.tag.to_string());
+            body.changes.push(TagChange { repository, tag, digest, ..TagChange::default() });
+        }
         let answer = self.node.send(Method::POST, "/api/v1/transactions", |request| request.json(&body)).await;
         let answer = answer.map_err(|error| self.explained(&error.to_string()).map_or(error, anyhow::Error::msg))?;
         self.format.show(&answer.json().await?, |TagsChanged { revision }| {
-            let line = |Change { name, digest }: &Change| match digest {
+            let line = |(Change { name, .. }, change): (&Change, &TagChange)| match &change.digest {
                 Some(digest) => format!("{name} now points at {digest} (revision {revision})"),
                 None => format!("{name} was deleted (revision {revision})"),
             };
-            Vec::from_iter(self.changes.iter().map(line)).join("\n")
+            Vec::from_iter(self.changes.iter().zip(&body.changes).map(line)).join("\n")
         })
     }
 
     /// Names the tag in a refusal that only has its position.
     fn explained(&self, refusal: &str) -> Option<String> {
         let (number, reason) = refusal.strip_prefix("changes[")?.split_once("]: ")?;
-        let Change { name, digest } = self.changes.get(number.parse::<usize>().ok()?)?;
-        let advice = match digest.is_some() && reason.ends_with("(MANIFEST_UNKNOWN)") {
+        let Change { name, image } = self.changes.get(number.parse::<usize>().ok()?)?;
+        let advice = match image.is_some() && reason.ends_with("(MANIFEST_UNKNOWN)") {
             true => format!("; push the image to {} first", name.repository),
             false => String::new(),
         };
@@ -263,6 +235,17 @@ impl Move {
 }
 
 impl TagName {
+    /// The digest of an image in the same repository.
+    async fn resolve(&self, node: &Node, image: &Pointer) -> anyhow::Result<Digest> {
+        let (tag, digest) = match image {
+            Pointer::Digest(digest) => return Ok(*digest),
+            Pointer::Tag(tag) => (Some(tag.clone()), None),
+            Pointer::Short(_) => (None, Some(image.clone())),
+        };
+        let found = image_names::resolve(node, &ImageName { path: self.repository.to_string(), tag, digest }).await;
+        Ok(found.context("No tag was changed")?.digest)
+    }
+
     fn path(&self) -> String {
         format!("/api/v1/repositories/{}/tags/{}", self.repository, self.tag)
     }
@@ -277,9 +260,12 @@ mod tests {
         let digest = format!("sha256:{}", "a".repeat(64));
         let change: Change = format!("team/app:v1={digest}").parse().unwrap();
         assert_eq!((change.name.repository.as_str(), change.name.tag.as_str()), ("team/app", "v1"));
-        assert_eq!(change.digest, Some(digest.parse().unwrap()));
-        assert_eq!("a:b=-".parse::<Change>().unwrap().digest, None);
-        for odd in ["a:b", "a=b", "A:b=-", "a:b=sha256:1"] {
+        assert_eq!(change.image, Some(digest.parse().unwrap()));
+        assert_eq!("a:b=-".parse::<Change>().unwrap().image, None);
+        for (text, image) in [("v2", "v2"), ("a:v2", "v2"), (&digest[..19], &digest[..19])] {
+            assert_eq!(format!("a:b={text}").parse::<Change>().unwrap().image.unwrap().to_string(), image);
+        }
+        for odd in ["a:b", "a=b", "A:b=-", "a:b=sha256:1", "a:b=", "a:b=other:v2", "a:b=team/app"] {
             assert!(odd.parse::<Change>().is_err(), "{odd}");
         }
     }

@@ -201,6 +201,7 @@ impl Document {
                 references.repositories = retention.patterns();
                 let name;
                 (name, level) = retention.part.describe("retention", &mut references);
+                level = level.max(retention.level());
                 space = Some(Box::new(retention.space));
                 (name, None)
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules};
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{RepositoryName, Tag, level};
 use serde::Deserialize;
 
 use super::delegation::{Delegation, Part};
@@ -40,6 +40,8 @@ pub(super) struct Written {
     /// covers. Each rule needs at least one of the `keep_` fields.
     #[serde(default, deserialize_with = "or_empty")]
     rules: Vec<WrittenRule>,
+    /// How many scans of each image to keep. These rules delete no tags, and nothing but scans.
+    scans: Option<Vec<WrittenScanRule>>,
     /// Only in the default document: limits for the size of repositories.
     #[serde(default, deserialize_with = "or_empty")]
     quotas: Vec<WrittenQuota>,
@@ -77,6 +79,19 @@ struct WrittenRule {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+struct WrittenScanRule {
+    /// The repositories that the rule covers.
+    #[cfg_attr(test, schema(value_type = stand_ins::Glob))]
+    repositories: String,
+    /// Keep this many scans of each image by each signer, tool and platform. If several rules cover a repository, the
+    /// highest number counts.
+    #[cfg_attr(test, schema(minimum = 1))]
+    keep_newest: usize,
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
 struct WrittenQuota {
     /// A repository, or `PATH/**` for all repositories below a path together.
     repositories: String,
@@ -94,6 +109,8 @@ fn optional_duration<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Resul
 #[derive(Debug, Default)]
 pub(crate) struct RetentionRules {
     rules: Vec<Rule>,
+    /// How many scans are kept in which repositories; `None` if the document does not have the field.
+    scans: Option<Vec<(GlobMatcher, usize)>>,
     /// The rules that every node must apply in the same way.
     pub(crate) space: SpaceRules,
     pub(super) part: Part,
@@ -132,12 +149,14 @@ impl RetentionRules {
     /// # Errors
     /// It is invalid. The message contains the position.
     pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
-        let Written { name, delegations, rules, quotas, .. } = yaml(text)?;
+        let Written { name, delegations, rules, scans, quotas, .. } = yaml(text)?;
         let part = Part::new(name, delegations)?;
         if part.name.is_some() && !quotas.is_empty() {
             return Err(InvalidDocument("quotas: only the document without a name can have them".into()));
         }
-        for (count, list) in [(rules.len(), "rules"), (quotas.len(), "quotas")] {
+        for (count, list) in
+            [(rules.len(), "rules"), (scans.iter().flatten().count(), "scans"), (quotas.len(), "quotas")]
+        {
             if count > LIST_MAX {
                 return Err(InvalidDocument(format!("{list}: at most {LIST_MAX} are allowed")));
             }
@@ -154,7 +173,11 @@ impl RetentionRules {
             quota.checked().map_err(|reason| InvalidDocument(format!("quotas[{number}].{reason}")))
         });
         let rules = rules.collect::<Result<_, _>>()?;
-        Ok(Self { rules, space: SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? }, part })
+        let scan_rule = |(number, rule): (usize, WrittenScanRule)| {
+            rule.compiled().map_err(|reason| InvalidDocument(format!("scans[{number}].{reason}")))
+        };
+        let scans = scans.map(|scans| scans.into_iter().enumerate().map(scan_rule).collect()).transpose()?;
+        Ok(Self { rules, scans, space: SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? }, part })
     }
 
     /// The rules of the default document, and then those of the others within their paths.
@@ -162,8 +185,11 @@ impl RetentionRules {
         let Some(default) = documents.iter().find(|document| document.part.name.is_none()) else {
             return Self::default();
         };
-        let mut merged = Self { rules: default.rules.clone(), space: default.space.clone(), part: Part::default() };
-        for Self { rules, space, part } in documents {
+        let (rules, scans, space) = (default.rules.clone(), default.scans.clone(), default.space.clone());
+        let mut merged = Self { rules, scans, space, part: Part::default() };
+        for Self { rules, scans, space, part } in documents {
+            let scans = scans.iter().flatten().filter(|(pattern, _)| default.part.allows(part, pattern.as_str()));
+            merged.scans.get_or_insert_default().extend(scans.cloned());
             for (rule, retained) in rules.iter().zip(&space.retained) {
                 if default.part.allows(part, &retained.repositories) {
                     merged.rules.push(rule.clone());
@@ -177,7 +203,25 @@ impl RetentionRules {
     /// The patterns for repositories, each after its place.
     pub(super) fn patterns(&self) -> Vec<(String, String)> {
         let rules = super::numbered("rules", &self.space.retained, |rule| &rule.repositories);
-        [rules, super::numbered("quotas", &self.space.quotas, |quota| &quota.repositories)].concat()
+        let scans = Vec::from_iter(self.scans.iter().flatten().map(|(pattern, _)| pattern.as_str().to_owned()));
+        let scans = super::numbered("scans", &scans, |pattern| pattern);
+        [rules, scans, super::numbered("quotas", &self.space.quotas, |quota| &quota.repositories)].concat()
+    }
+
+    /// The level of the state from which on all nodes understand its rules.
+    pub(super) fn level(&self) -> u32 {
+        if self.scans.is_some() { level::OLD_SCANS } else { level::FIRST }
+    }
+
+    /// Whether any rule deletes scans.
+    pub(crate) fn limits_scans(&self) -> bool {
+        self.scans.as_ref().is_some_and(|scans| !scans.is_empty())
+    }
+
+    /// How many scans of an image are kept in a repository; `None` for all.
+    pub(crate) fn kept_scans(&self, repository: &RepositoryName) -> Option<usize> {
+        let covering = self.scans.iter().flatten().filter(|(pattern, _)| pattern.is_match(repository.as_str()));
+        covering.map(|(_, newest)| *newest).max()
     }
 
     /// What is kept in a repository; `None` if no rule covers it, so that everything stays.
@@ -212,6 +256,16 @@ impl Kept<'_> {
         let name = (!patterns.is_empty()).then(|| format!("not named {}", patterns.join(" or ")));
         let reasons: Vec<_> = [newest, pushed, pulled, name].into_iter().flatten().collect();
         reasons.join(" and ")
+    }
+}
+
+impl WrittenScanRule {
+    fn compiled(self) -> Result<(GlobMatcher, usize), String> {
+        if !(1..=NEWEST_MAX).contains(&self.keep_newest) {
+            return Err(format!("keep_newest: expected 1 to {NEWEST_MAX}"));
+        }
+        let pattern = patterns::compile(Names::Repositories, &self.repositories, true);
+        Ok((pattern.map_err(|reason| format!("repositories: {reason}"))?, self.keep_newest))
     }
 }
 

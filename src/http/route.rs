@@ -111,13 +111,18 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/blocks/plan", CaughtUp, &[("GET", ADMIN)]),
         Resource::new("/api/v1/blocks/tags", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/running", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/running/search", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/running/fetch", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/running/preview", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/history", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/rollback", CaughtUp, &[("POST", MANAGE)]),
         Resource::new("/api/v1/repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/repositories/{repository}", CaughtUp, &[("DELETE", MANAGE)]),
+        Resource::new("/api/v1/tags/{repository}", CaughtUp, &[("GET", PULL)]),
         // These name their repositories in the body and the query.
+        Resource::new("/api/v1/inspection", CaughtUp, &[("GET", PULL)]),
+        Resource::new("/api/v1/resolve", CaughtUp, &[("GET", PULL)]),
+        Resource::new("/api/v1/promotions", CaughtUp, &[("POST", PUSH)]),
         Resource::new("/api/v1/images", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/transactions", CaughtUp, &[("POST", PUSH)]),
         Resource::new("/api/v1/watch", CaughtUp, &[("GET", PULL)]),
@@ -144,6 +149,7 @@ pub(crate) static PAGES: &[Resource] = {
         Resource::new("/ui/running", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/audit", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/static/{file}", CaughtUp, &[("GET", OPEN)]),
+        Resource::new("/ui/attachments/{repository}", CaughtUp, &[("GET", PULL)]),
         Resource::new("/ui/repositories/{repository}", CaughtUp, &[("GET", PULL)]),
     ]
 };

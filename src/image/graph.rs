@@ -2,14 +2,11 @@
 
 use std::ops::ControlFlow;
 
-use flotilla_raft::{ManifestRecord, Referrer, Registry, RepositoryName};
+use flotilla_raft::{ManifestRecord, Referrer, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
 use super::companion::Companion;
 use super::descent::Descent;
-
-/// The most referrers of one manifest that are read.
-const REFERRERS_MAX: usize = 10_000;
 
 type Read<T> = Result<T, StorageError>;
 
@@ -114,7 +111,7 @@ impl<'a> ImageGraph<'a> {
         let mut found = Vec::new();
         self.registry.referrers(self.repository, subject, None, |digest, referrer| {
             found.push(keep(digest, referrer));
-            if found.len() < REFERRERS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if found.len() < Self::REFERRERS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         Ok(found)
     }
@@ -135,6 +132,14 @@ impl<'a> ImageGraph<'a> {
             }
         }
         Ok(true)
+    }
+
+    /// Whether a tag only attaches something to another manifest. Build tools also name images by a hash of their sources.
+    pub(crate) fn is_attachment_tag(&self, tag: &Tag, digest: &Digest) -> Read<bool> {
+        match Companion::of(tag) {
+            Some(Companion::Referrers) => self.is_index_of_referrers(digest),
+            kind => Ok(kind.is_some()),
+        }
     }
 
     /// The manifest that a referrer is attached to, whether or not that is here.
@@ -175,6 +180,14 @@ impl<'a> ImageGraph<'a> {
         }
         Ok(signed)
     }
+
+    /// The digests that a pod can report for an image: its own, those of its platforms, and those of the indexes with it.
+    pub(crate) fn versions_in_pods(&self, image: Digest) -> Read<Vec<Digest>> {
+        Ok([self.digests(image)?, self.containers(image, Self::SIGNING_MAX)?].concat())
+    }
+
+    /// The most referrers of one manifest that are read.
+    pub(crate) const REFERRERS_MAX: usize = 10_000;
 
     /// How many indexes that contain an image are searched for its signatures.
     pub(crate) const SIGNING_MAX: usize = 64;

@@ -5,16 +5,22 @@
 //! sideways to its attachments, and up to the indexes that contain it. Nothing here decides whether a manifest is valid, or
 //! talks to another node.
 
+mod artifact;
 mod companion;
 mod descent;
 mod graph;
 mod manifest;
+mod merge;
+mod name;
 mod parts;
 mod platform;
 
+pub(crate) use artifact::{Artifact, TITLE};
 pub(crate) use companion::Companion;
 pub(crate) use descent::Descent;
 pub(crate) use graph::ImageGraph;
 pub(crate) use manifest::{Descriptor, Manifest, is_index};
+pub(crate) use merge::{Merged, merged};
+pub(crate) use name::{ImageName, Pointer, ShortDigest};
 pub(crate) use parts::Gap;
 pub(crate) use platform::Platform;

@@ -33,6 +33,19 @@ impl Platform {
         !self.os.is_empty() && self.os != "unknown"
     }
 
+    /// Whether both may be the same, as far as they say.
+    pub(crate) fn resembles(&self, other: &Self) -> bool {
+        self.covers(other) || other.covers(self)
+    }
+
+    /// Without the ends of overlong names, which a stranger may have written.
+    pub(crate) fn shortened(self) -> Self {
+        const NAME_MAX: usize = 32;
+        let cut = |name: String| name.chars().take(NAME_MAX).collect();
+        let Self { os, architecture, variant, os_version } = self;
+        Self { os: cut(os), architecture: cut(architecture), variant: cut(variant), os_version: cut(os_version) }
+    }
+
     /// Whether `other` is this platform. Without a variant, this one stands for all variants.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         // The only variant that arm64 had for a long time is usually left out.

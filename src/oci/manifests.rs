@@ -153,10 +153,14 @@ pub(crate) async fn put(
     let warning = blocked::warning(oci, &digest, &put.manifests).await?;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
     let Restore { is_fetched, is_partial } = Restore::of(request)?.unwrap_or_default();
+    let is_known = Repository::of(request)?.manifest(&digest)?.is_some();
     let stored = propose(oci, put, &bytes, |put| command(oci, put, is_fetched, is_partial)).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
     oci.hot.put(digest, bytes);
-    oci.pulls.note(&repository, &digest);
+    // A new manifest has the time of its push, and nobody has pulled it yet.
+    if is_known {
+        oci.pulls.note(&repository, &digest);
+    }
 
     let mut answer = HttpResponse::Created();
     answer.insert_header((header::LOCATION, checked(format_args!("/v2/{repository}/manifests/{digest}"))));
@@ -220,7 +224,7 @@ pub(crate) async fn restore(oci: &Oci, repository: &Repository, digest: &Digest)
     }
     for (digest, record) in deleted {
         let bytes = bytes(oci, &digest, &record).await?;
-        store(oci, repository.name(), None, digest, Some(record.media_type), bytes, Origin::History).await?;
+        store(oci, repository.name(), None, digest, Some(record.media_type), bytes, Origin::Registry).await?;
     }
     Ok(())
 }
@@ -231,8 +235,8 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 /// Where a manifest comes from that no client pushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// It was here before.
-    History,
+    /// This registry: its history, or another repository.
+    Registry,
     /// Another registry, where it can be fetched again.
     Upstream,
 }

@@ -83,10 +83,10 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         } }
         h2 { "Commands" }
         dl.commands {
-            dt { "Show this in a terminal" } dd { code { "flotilla status" } }
-            dt { "Move the data of a node to the others, and remove it" } dd { code { "flotilla node decommission NODE" } }
-            dt { "Verify all files" } dd { code { "flotilla scrub run" } }
-            dt { "Back up all images" } dd { code { "flotilla export --everything DIRECTORY" } }
+            dt { "Show this in a terminal" } dd { code.run { "flotilla status" } }
+            dt { "Move the data of a node to the others, and remove it" } dd { code.run { "flotilla node decommission NODE" } }
+            dt { "Verify all files" } dd { code.run { "flotilla scrub run" } }
+            dt { "Back up all images" } dd { code.run { "flotilla export --everything DIRECTORY" } }
         }
     };
     Ok(Page { title: "Cluster", client: &client, freshness: Freshness::Current, live: Live::Always }.show(&content))

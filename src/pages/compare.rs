@@ -8,12 +8,13 @@ use flotilla_storage::Digest;
 use maud::{Markup, html};
 
 use super::container::{LINES_MAX, lines};
-use super::image::{Image, platform, unknown};
+use super::image::{Image, unknown};
 use super::{Live, Page, address, limited, short};
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
 use crate::http::view::{Repository, View};
 use crate::image::Platform;
+use crate::inspection::platform_name;
 use crate::node::Node;
 use crate::oci::extract::encoded;
 
@@ -79,7 +80,7 @@ pub(super) async fn show(
 
 /// The digest of the image for each platform.
 fn by_platform(image: &Image) -> BTreeMap<String, String> {
-    let own = platform(Platform::of(&image.config).as_ref()).map(|name| (name, image.digest.to_string()));
+    let own = platform_name(Platform::of(&image.config).as_ref()).map(|name| (name, image.digest.to_string()));
     image.platforms().map(|(child, name)| (name, child.digest.to_string())).chain(own).collect()
 }
 

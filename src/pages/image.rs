@@ -1,7 +1,5 @@
-//! The page about an image: platforms, layers, how it was built, signatures, and the history of its tag.
+//! The page about an image: platforms, layers, how it was built, and the history of its tag.
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
@@ -13,7 +11,10 @@ use futures::TryStreamExt as _;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{Live, Page, address, ago, by, capitalized, container, host, is_plain, limited, public_url, rules, short};
+use super::{
+    Live, Page, address, ago, ago_at, breadcrumbs, by, capitalized, container, host, is_plain, limited, public_url,
+    rules, short, source_link, trust,
+};
 use crate::access::Client;
 use crate::admission::Admission;
 use crate::documents::access::Permission;
@@ -21,7 +22,8 @@ use crate::escape;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::client;
 use crate::http::view::{Repository, View};
-use crate::image::{Companion, Descriptor, Manifest, Platform};
+use crate::image::{Artifact, Descriptor, Manifest, Platform, ShortDigest, TITLE};
+use crate::inspection::{ImageSummary, Inspection, PATIENCE, Wanted, platform_name};
 use crate::node::Node;
 
 /// The largest manifest or configuration that is shown, in bytes.
@@ -30,124 +32,14 @@ const DOCUMENT_MAX: u64 = 1 << 20;
 /// The largest JSON document that is shown as it is written, in bytes.
 const RAW_MAX: usize = 32 << 10;
 
-/// How many versions of a tag, how many referrers and how many platforms are shown.
+/// How many versions of a tag and how many platforms are shown.
 const SHOWN_MAX: usize = 20;
-
-/// The media type of the configuration of a Helm chart.
-const HELM_CHART: &str = "application/vnd.cncf.helm.config.v1+json";
-
-/// The media type of a configuration without content (OCI image specification, guidance for artifacts).
-const EMPTY: &str = "application/vnd.oci.empty.v1+json";
-
-/// The annotation with the name of a file (OCI image specification, annotations).
-const TITLE: &str = "org.opencontainers.image.title";
-
-/// The media type of a statement about how an image was built (in-toto).
-const ATTESTATION: &str = "application/vnd.in-toto+json";
-
-/// What cosign attaches under a tag, if the registry is not asked for referrers.
-const COSIGN_TAGS: [(Companion, &str); 3] = [
-    (Companion::Signatures, "Signature by cosign"),
-    (Companion::Attestations, "Attestation by cosign"),
-    (Companion::Sbom, "SBOM by cosign"),
-];
-
-/// How many statements of an attestation are shown.
-const STATEMENTS_MAX: usize = 5;
 
 /// How many tags are suggested for a comparison.
 const SUGGESTED_MAX: usize = 100;
 
-/// What a list shows about an image.
-#[derive(Debug, Default)]
-pub(super) struct Summary {
-    pub(super) platforms: Vec<String>,
-    /// The size of its blobs, in bytes. For an index, of those of all platforms. `None` if the manifest is too large to be
-    /// read for a list.
-    pub(super) bytes: Option<u64>,
-    pub(super) artifact: Artifact,
-}
-
-/// How something is pulled.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Artifact {
-    #[default]
-    Image,
-    Chart,
-    /// Files with names.
-    Files,
-    /// Anything else, such as a signature.
-    Other,
-}
-
-impl Artifact {
-    fn of(manifest: &Manifest) -> Self {
-        let layers = &manifest.layers;
-        // As in attestations and the signatures of cosign.
-        let has_no_files = || !layers.is_empty() && layers.iter().all(|layer| !layer.media_type.contains("tar"));
-        match manifest.config.as_ref().map_or("", |config| &config.media_type) {
-            HELM_CHART => Self::Chart,
-            kind if manifest.artifact_type.is_some() || kind == EMPTY || has_no_files() => {
-                if layers.iter().any(|layer| !layer.annotation(TITLE).is_empty()) { Self::Files } else { Self::Other }
-            }
-            _ => Self::Image,
-        }
-    }
-
-    /// The command that pulls it.
-    pub(super) fn pull(self, name: &str, is_plain: bool) -> String {
-        let plain = |flag| if is_plain { flag } else { "" };
-        let url = format!("oci://{name}");
-        let (name, url) = (escape::argument(name), escape::argument(&url));
-        match self {
-            Self::Image => format!("docker pull {name}"),
-            Self::Chart => format!("helm pull {}{url}", plain("--plain-http ")),
-            Self::Files => format!("oras pull {}{name}", plain("--plain-http ")),
-            Self::Other => format!("oras copy {}{name} --to-oci-layout copy", plain("--from-plain-http ")),
-        }
-    }
-}
-
-impl Summary {
-    /// Reads a manifest and, for an index, those below it.
-    pub(super) fn of(repository: &Repository, digest: &Digest) -> Result<Self, StorageError> {
-        let document = json_body(repository, digest)?;
-        if document.is_null() {
-            return Ok(Self::default());
-        }
-        let manifest = Manifest::of(&document);
-        let (mut sizes, mut platforms) = (BTreeMap::new(), Vec::new());
-        for (part, record) in repository.images().manifests(*digest)? {
-            let below = match record {
-                Some(_) if part == *digest => manifest.clone(),
-                Some(_) => Manifest::of(&json_body(repository, &part)?),
-                None => continue,
-            };
-            sizes.extend(below.blobs().map(|blob| (blob.digest, blob.size)));
-            let images = below.manifests.iter().filter(|entry| !entry.is_nested_index());
-            platforms.extend(images.filter_map(|entry| platform(entry.platform.as_ref())));
-        }
-        let bytes = sizes.into_values().fold(0, u64::saturating_add);
-        if let Some(config) = &manifest.config {
-            platforms.extend(platform(Platform::of(&json_body(repository, &config.digest)?).as_ref()));
-        }
-        Ok(Self { platforms, bytes: Some(bytes), artifact: Artifact::of(&manifest) })
-    }
-}
-
-/// A manifest or a configuration; null if the repository does not hold it, or it is too large to be stored in the state.
-fn json_body(repository: &Repository, digest: &Digest) -> Result<Value, StorageError> {
-    Ok(repository.body(digest)?.and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default())
-}
-
 fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     value[name].as_str().unwrap_or_default()
-}
-
-/// The name of a platform. Attestations have none, and say «unknown».
-pub(super) fn platform(platform: Option<&Platform>) -> Option<String> {
-    let platform = platform.filter(|platform| platform.is_real())?;
-    Some(limited(format!("{platform} {}", platform.os_version).trim_end()).to_owned())
 }
 
 /// A manifest with its configuration.
@@ -170,12 +62,9 @@ impl Image {
     ) -> Result<Option<Self>, HttpError> {
         let (read, wanted) = (repository.clone(), reference.to_owned());
         let found = blocking_http(move || {
-            let digest = match wanted.parse::<Tag>() {
-                Ok(tag) => read.tag(&tag)?.map(|record| record.digest),
-                Err(_) => wanted.parse().ok(),
-            };
-            let Some(digest) = digest else { return Ok(None) };
-            Ok::<_, StorageError>(read.manifest(&digest)?.map(|record| (digest, record.size)))
+            let Ok(pointer) = wanted.parse() else { return Ok(None) };
+            let Some(digest) = read.resolve(&pointer)? else { return Ok(None) };
+            Ok::<_, HttpError>(read.manifest(&digest)?.map(|record| (digest, record.size)))
         });
         let Some((digest, size)) = found.await? else { return Ok(None) };
         // The digests of its layers would be enough to download them.
@@ -196,7 +85,7 @@ impl Image {
 
     /// The manifests for platforms, if this is an index.
     pub(super) fn platforms(&self) -> impl Iterator<Item = (&Descriptor, String)> {
-        self.manifest.manifests.iter().filter_map(|child| Some((child, platform(child.platform.as_ref())?)))
+        self.manifest.manifests.iter().filter_map(|child| Some((child, platform_name(child.platform.as_ref())?)))
     }
 
     /// For each layer, the command that created it, or the name of its file.
@@ -238,37 +127,24 @@ async fn document(node: &Node, repository: &Repository, digest: &Digest, size: u
 #[derive(Default)]
 struct Records {
     history: Vec<(u64, TagVersion)>,
-    /// Digests and types of signatures, SBOMs and the like.
-    referrers: Vec<(Digest, String)>,
     /// Other tags, for a comparison.
     tags: Vec<Tag>,
     /// For an index, the sizes of its manifests; `None` for those that are not here.
     sizes: Vec<Option<u64>>,
-    summary: Summary,
-    /// Whether a block stops it, or a manifest below it.
-    is_blocked: bool,
 }
 
 fn records(repository: &Repository, reference: &str, image: &Image) -> Result<Records, StorageError> {
-    let mut records = Records { summary: Summary::of(repository, &image.digest)?, ..Records::default() };
-    records.is_blocked = repository.is_blocked(&image.digest)?;
+    let mut records = Records::default();
     if let Ok(tag) = reference.parse::<Tag>() {
         records.history = repository.tag_history(&tag, None, SHOWN_MAX)?;
         records.tags = repository.tags(None, SUGGESTED_MAX)?;
-        records.tags.retain(|other| *other != tag);
+        records.tags.retain(|other| *other != tag && other.companion_of().is_none());
     }
-    repository.referrers(&image.digest, None, |digest, referrer| {
-        records.referrers.push((digest, referrer.artifact_type.unwrap_or(referrer.media_type)));
-        if records.referrers.len() < SHOWN_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
     let images = repository.images();
-    for (kind, name) in COSIGN_TAGS {
-        records.referrers.extend(images.companion(&image.digest, kind)?.map(|digest| (digest, name.to_owned())));
-    }
     for child in image.manifest.manifests.iter().take(SHOWN_MAX) {
         let is_here = images.record(&child.digest)?.is_some();
         records.sizes.push(if is_here {
-            Some(Summary::of(repository, &child.digest)?.bytes.unwrap_or(0))
+            Some(ImageSummary::of(repository, &child.digest)?.bytes.unwrap_or(0))
         } else {
             None
         });
@@ -305,14 +181,24 @@ pub(super) async fn show(
         _ => None,
     };
     drop(platforms);
-    let (read, wanted) = (repository.clone(), reference.to_owned());
-    let (image, records) = blocking_http(move || {
-        let records = records(&read, &wanted, &image)?;
-        Ok::<_, StorageError>((image, records))
-    })
-    .await?;
-    let separator = if reference.contains(':') { "@" } else { ":" };
-    let full_name = format!("{}/{repository}{separator}{reference}", host(request).await?);
+    let (tag, digest, listing) = (reference.parse::<Tag>().ok(), image.digest, trust::listing(request));
+    let (read, wanted, asked) = (repository.clone(), reference.to_owned(), listing.clone());
+    let users = node.running.users(&view, true).await;
+    let examined = node.inspector.examine(&view, PATIENCE, move |examiner| {
+        let mut inspection = examiner.inspect(&read, (tag.as_ref(), digest), Wanted::Newest, &asked)?;
+        users.add_to(&mut inspection, &read.images().versions_in_pods(digest)?);
+        Ok((records(&read, &wanted, &image)?, image, inspection))
+    });
+    let ((records, image, inspection), now_ms) = (examined.await?, node.consensus.now_ms());
+    let (separator, name, whole) = match reference.contains(':') {
+        true => ("@", short(&digest.to_string()), format!("{repository}@{digest}")),
+        false => (":", html! { (reference) }, format!("{repository}:{reference}")),
+    };
+    let full_name = format!("{}/{whole}", host(request).await?);
+    if let Some(list) = trust::list(&repository, reference, &inspection, &listing) {
+        let content = html! { (heading(&repository, separator, &html! { a href=(address(&repository, reference)) { (name) } })) (list) };
+        return Ok(Page { title: &whole, client: &client, freshness, live }.show(&content));
+    }
     let verdict = match client.may(Permission::Audit, None) {
         true => Some(rules::verdict(admission, "default", &full_name).await?),
         false => None,
@@ -322,34 +208,37 @@ pub(super) async fn show(
         true => Some(nodes(node, &repository, shown).await?),
         false => None,
     };
-    let statements = statements(node, &repository, shown).await?;
     let config = &shown.config;
     let refusal = node.oci.block_refusal(&image.digest)?.or(node.oci.block_refusal(&shown.digest)?);
     let annotations = [Some(&image), only.as_ref()].into_iter().flatten();
     let annotations = annotations.flat_map(|image| &image.manifest.annotations);
     let annotations: Vec<_> = annotations.take(SHOWN_MAX).collect();
-    let name = if separator == "@" {
-        short(reference)
-    } else {
-        html! { (reference) }
-    };
+    let source = inspection.labelled_build.as_ref().map(|build| &build.source).filter(|source| !source.is_empty());
     let content = html! {
         (heading(&repository, separator, &name))
+        @if !inspection.description.is_empty() { p.lead { bdi { (inspection.description) } } }
         @match &refusal {
             Some(refusal) => p.verdict.warning { bdi { (capitalized(refusal)) } },
-            None if records.is_blocked => p.verdict.warning { "One of its platforms is blocked, so pods with this image are denied." },
+            None if inspection.blocked.is_some() => p.verdict.warning { "One of its platforms is blocked, so pods with this image are denied." },
             None => pre { code { (Artifact::of(&image.manifest).pull(&full_name, is_plain(request))) } },
         }
         @if image.document.is_null() && refusal.is_none() { p.notice { "The manifest is too large to be shown here." } }
+        dl.facts {
+            (trust::facts(&inspection, now_ms))
+            @if let Some(verdict) = verdict { dt { "Admission" } dd { (verdict) } }
+        }
+        (trust::sections(&repository, reference, &inspection, now_ms))
+        h2 { "Details" }
         dl {
             dt { "Digest" } dd { code { (image.digest) } }
-            @if let Some(bytes) = records.summary.bytes {
-                dt { "Size" } dd { (ByteSize(bytes)) @if records.summary.platforms.len() > 1 { ", all platforms" } }
+            dt { "Pushed" } dd { (ago_at(now_ms, &inspection.pushed)) (by(&client, &inspection.pushed_by)) }
+            @if let Some(source) = source { dt { "Source" } dd { (source_link(source)) } }
+            @if let Some(bytes) = inspection.bytes {
+                dt { "Size" } dd { (ByteSize(bytes)) @if inspection.platforms.len() > 1 { ", all platforms" } }
             }
-            @if let Some(platform) = platform(Platform::of(config).as_ref()) { dt { "Platform" } dd { (platform) } }
-            @if let Some(built_ms) = built_ms(config) { dt { "Built" } dd { (ago(node.consensus.now_ms(), built_ms)) } }
+            @if let Some(platform) = platform_name(Platform::of(config).as_ref()) { dt { "Platform" } dd { (platform) } }
+            @if let Some(built_ms) = built_ms(config) { dt { "Created" } dd { (ago(now_ms, built_ms)) } }
             @if let Some(kind) = &image.manifest.artifact_type { dt { "Type" } dd { (limited(kind)) } }
-            @if let Some(verdict) = verdict { dt { "Admission" } dd { (verdict) } }
         }
         @if !records.tags.is_empty() { (compare_with(&repository, reference, &records.tags)) }
         (children(&repository, &image, &records.sizes))
@@ -361,18 +250,11 @@ pub(super) async fn show(
                 dt { bdi { (limited(name)) } } dd { bdi { (limited(value)) } }
             } }
         }
-        @for statement in &statements { (json_text(limited(text(statement, "predicateType")), statement)) }
-        @if !records.referrers.is_empty() {
-            h2 { "Signatures and other attachments" }
-            ul { @for (digest, kind) in &records.referrers {
-                li { a href=(address(&repository, digest)) { (kind) } }
-            } }
-        }
+        (commands(node, &client, &repository, (reference, &inspection), &public_url(request)))
         @if !records.history.is_empty() { (versions(&client, &repository, reference, &records.history, node.consensus.now_ms(), &public_url(request))) }
         (json_text("Manifest", &image.document))
     };
-    let title = format!("{repository}{separator}{reference}");
-    Ok(Page { title: &title, client: &client, freshness, live }.show(&content))
+    Ok(Page { title: &whole, client: &client, freshness, live }.show(&content))
 }
 
 /// What is known about a deleted tag; `None` if there was none.
@@ -396,16 +278,6 @@ async fn deleted(
     }))
 }
 
-/// The statements that an attestation makes about an image, as far as they are small.
-async fn statements(node: &Node, repository: &Repository, image: &Image) -> Result<Vec<Value>, HttpError> {
-    let mut statements = Vec::new();
-    let attested = image.manifest.layers.iter().filter(|layer| layer.media_type == ATTESTATION);
-    for layer in attested.filter(|layer| layer.size <= RAW_MAX as u64).take(STATEMENTS_MAX) {
-        statements.push(linked(node, repository, layer.digest).await?);
-    }
-    Ok(statements)
-}
-
 /// When an image was built, in milliseconds since the Unix epoch. `None` for reproducible builds, which claim to be from
 /// 1970.
 fn built_ms(config: &Value) -> Option<u64> {
@@ -415,8 +287,35 @@ fn built_ms(config: &Value) -> Option<u64> {
 
 fn heading(repository: &Repository, separator: &str, name: &Markup) -> Markup {
     html! {
-        p.path { a href="/" { "Repositories" } " / " a href={ "/ui/repositories/" (repository) } { (repository) } }
+        (breadcrumbs(repository, true))
         h1 { (repository) (separator) (name) }
+    }
+}
+
+/// The commands for an image that this client may use.
+fn commands(
+    node: &Node,
+    client: &Client,
+    repository: &Repository,
+    (reference, image): (&str, &Inspection),
+    url: &str,
+) -> Markup {
+    let tag = reference.parse::<Tag>().ok();
+    let (name, target) = match &tag {
+        Some(tag) => (format!("{repository}:{tag}"), format!("REPOSITORY:{tag}")),
+        None => (format!("{repository}@{}", ShortDigest::text_of(&image.digest)), "REPOSITORY:TAG".to_owned()),
+    };
+    let may_promote = client.may(Permission::Push, None) && image.blocked.is_none();
+    let may_delete = client.may(Permission::Manage, Some(repository.name()))
+        && tag.is_some_and(|tag| node.consensus.rules().immutable(repository.name(), &tag).is_none());
+    let command = |words: String| html! { dd { code.run { "flotilla " (words) " --url " (escape::argument(url)) } } };
+    html! {
+        h2 { "Commands" }
+        dl {
+            dt { "Inspect" } (command(format!("inspect {name}")))
+            @if may_promote { dt { "Promote" } (command(format!("promote {name} {target}"))) }
+            @if may_delete { dt { "Delete the tag" } (command(format!("tag delete {name}"))) }
+        }
     }
 }
 
@@ -440,7 +339,7 @@ fn children(repository: &Repository, image: &Image, sizes: &[Option<u64>]) -> Ma
             thead { tr { th { "Platform" } th.number { "Size" } th.minor { "Digest" } } }
             tbody { @for (child, bytes) in children.iter().zip(sizes) { tr {
                 td.name { a href=(address(repository, child.digest)) {
-                    @match platform(child.platform.as_ref()) {
+                    @match platform_name(child.platform.as_ref()) {
                         Some(platform) => (platform),
                         None if child.is_attestation() => {
                             "Attestation: how " (attested(children, child)) " was built"
@@ -460,7 +359,7 @@ fn children(repository: &Repository, image: &Image, sizes: &[Option<u64>]) -> Ma
 /// The platform that an attestation in an index is about.
 fn attested(children: &[Descriptor], attestation: &Descriptor) -> String {
     let about = children.iter().find(|child| Some(child.digest) == attestation.attested());
-    about.and_then(|child| platform(child.platform.as_ref())).unwrap_or_else(|| "an image".to_owned())
+    about.and_then(|child| platform_name(child.platform.as_ref())).unwrap_or_else(|| "an image".to_owned())
 }
 
 /// For each layer, the nodes that should store it.
@@ -519,7 +418,7 @@ fn versions(
                     a href={ (address(repository, digest)) "&with=" (tag) } { "with the current image" }
                 } }
                 @if may_restore { td.command { @if version.digest.is_some_and(|digest| history[0].1.digest != Some(digest)) {
-                    code { "flotilla tag rollback " (repository) ":" (tag) " --to " (revision) " --url " (escape::argument(url)) }
+                    code.run { "flotilla tag rollback " (repository) ":" (tag) " --to " (revision) " --url " (escape::argument(url)) }
                 } } }
             } } }
         } }

@@ -1,4 +1,4 @@
-// Shows changes without a reload. Everything works without this script.
+// Shows changes without a reload, and copies commands. Everything works without this script.
 const main = () => document.querySelector("main");
 const { watch, since, refresh } = document.body.dataset;
 let timer, changes, hasMissed, updated = new Date();
@@ -19,9 +19,27 @@ async function update() {
   const tables = () => [...document.querySelectorAll(".scroll")];
   const scrolled = tables().map((table) => table.scrollLeft);
   main().replaceWith(page.querySelector("main"));
+  addCopyButtons();
   tables().forEach((table, number) => { table.scrollLeft = scrolled[number] ?? 0; });
   if (focused.href) [...document.links].find((link) => link.href === focused.href)?.focus({ preventScroll: true });
   updated = new Date();
+}
+
+function addCopyButtons() {
+  for (const code of main().querySelectorAll("code.run, pre:not(details pre) > code")) {
+    const button = Object.assign(document.createElement("button"), { className: "copy", type: "button", textContent: "Copy" });
+    button.onclick = async () => {
+      // Without HTTPS, there is no clipboard to write to.
+      const isCopied = await navigator.clipboard?.writeText(code.textContent).then(() => true, () => false);
+      if (!isCopied) getSelection().selectAllChildren(code);
+      button.textContent = isCopied || document.execCommand("copy") ? "Copied" : "Selected";
+      setTimeout(() => {
+        button.textContent = "Copy";
+        button.blur();
+      }, 2000);
+    };
+    code.after(button);
+  }
 }
 
 function warn() {
@@ -63,6 +81,7 @@ function follow() {
   }
 }
 
+addCopyButtons();
 if (watch) {
   follow();
   document.addEventListener("visibilitychange", follow);

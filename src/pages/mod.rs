@@ -10,6 +10,8 @@ mod login;
 mod repositories;
 mod rules;
 mod running;
+mod tags;
+mod trust;
 
 use std::fmt::Display;
 use std::sync::LazyLock;
@@ -24,10 +26,10 @@ use actix_web::http::header::{
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::{Compress, Next};
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse, web};
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::RepositoryName;
 use flotilla_storage::{Algorithm, Digest};
 use maud::{DOCTYPE, Markup, html};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::access::Client;
@@ -40,8 +42,9 @@ use crate::http::guard::Guard;
 use crate::http::request::{client, header, query};
 use crate::http::route::{Route, is_page};
 use crate::http::view::{Repository, View};
+use crate::image::ImageName;
 use crate::node::Node;
-use crate::timestamp::{duration, rfc3339};
+use crate::timestamp::{self, passed, rfc3339};
 
 /// The `Content-Security-Policy` of all pages: only our own stylesheet and script may be used.
 const SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
@@ -93,6 +96,7 @@ pub(crate) fn configure(routes: &mut web::ServiceConfig) {
         .route("/running", web::get().to(running::show))
         .route("/audit", web::get().to(audit::show))
         .route("/static/{file}", web::get().to(file))
+        .route("/attachments/{repository:.+}", web::get().to(trust::download))
         .route("/repositories/{repository:.+}", web::get().to(repository));
     routes
         .service(web::resource("/").wrap(Compress::default()).get(repositories::list))
@@ -108,12 +112,12 @@ pub(crate) fn configure(routes: &mut web::ServiceConfig) {
 async fn repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;
     if query(&request, "deleted").is_some() {
-        return repositories::deleted(&node, &request, repository).await;
+        return tags::deleted(&node, &request, repository).await;
     }
     match (query(&request, "image"), query(&request, "with").filter(|other| !other.is_empty())) {
         (Some(one), Some(other)) => compare::show(&node, &request, repository, [one.trim(), other.trim()]).await,
         (Some(reference), None) => image::show(&node, &node.admission, &request, repository, &reference).await,
-        (None, _) => repositories::show(&node, &node.guard, &request, repository).await,
+        (None, _) => tags::show(&node, &node.guard, &request, repository).await,
     }
 }
 
@@ -310,13 +314,9 @@ fn image_page(path: &str) -> Option<String> {
     if ["v1", "v2", "api", "ui", "login"].contains(&name.split('/').next()?) {
         return None;
     }
-    let (repository, reference) = name.split_once(['@', ':']).unzip();
-    let repository: RepositoryName = repository.unwrap_or(name).parse().ok()?;
-    match reference {
-        None => Some(format!("/ui/repositories/{repository}")),
-        Some(tag) if tag.parse::<Tag>().is_ok() => Some(address(repository, tag)),
-        Some(digest) => Some(address(repository, digest.parse::<Digest>().ok()?)),
-    }
+    let name: ImageName = percent_decode_str(name).decode_utf8().ok()?.parse().ok()?;
+    let repository: RepositoryName = name.path.parse().ok()?;
+    Some(name.pointer().map_or_else(|| format!("/ui/repositories/{repository}"), |image| address(&repository, image)))
 }
 
 fn capitalized(text: &str) -> String {
@@ -330,9 +330,43 @@ fn capitalized(text: &str) -> String {
 
 /// How long ago something happened, with the exact time as a tooltip.
 fn ago(now_ms: u64, time_ms: u64) -> Markup {
-    let passed = duration(Duration::from_secs(now_ms.saturating_sub(time_ms) / 1000));
-    let largest = passed.split(' ').next().unwrap_or_default();
-    html! { time datetime=(rfc3339(time_ms)) title=(rfc3339(time_ms)) { (largest) " ago" } }
+    let passed = passed(Duration::from_millis(now_ms.saturating_sub(time_ms)));
+    html! { time datetime=(rfc3339(time_ms)) title=(rfc3339(time_ms)) { (passed) } }
+}
+
+/// The same for a time in RFC 3339 format.
+fn ago_at(now_ms: u64, time: &str) -> Markup {
+    html! { @if let Some(time) = timestamp::parse(time) { (ago(now_ms, time.as_millis() as u64)) } @else { "–" } }
+}
+
+/// A link to the source code of an image. Strangers write these, so anything but a web address stays text.
+fn source_link(source: &str) -> Markup {
+    let url = reqwest::Url::parse(source).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    html! { @match url {
+        Some(url) => a href=(url) rel="nofollow noreferrer" { (url.as_str().trim_start_matches("https://")) },
+        None => bdi { (source) },
+    } }
+}
+
+/// The way from the list of repositories to one, or to its folder.
+fn breadcrumbs(repository: &Repository, is_linked: bool) -> Markup {
+    let (folder, rest) = repository.name().as_str().split_once('/').unzip();
+    html! { p.path {
+        a href="/" { "Repositories" }
+        @if let Some(folder) = folder { " / " a href={ "/?path=" (folder) } { (folder) } }
+        @if is_linked { " / " a href={ "/ui/repositories/" (repository) } { (rest.unwrap_or(repository.name().as_str())) } }
+    } }
+}
+
+/// How many rows a page of repositories or tags has.
+const ROWS: usize = 100;
+
+/// How many rows the last page may come after. Finding them takes memory.
+const SKIPPED_MAX: usize = 100_000;
+
+/// The number of rows on earlier pages.
+fn skipped(request: &HttpRequest) -> usize {
+    query(request, "skip").and_then(|number| number.parse().ok()).unwrap_or(0).min(SKIPPED_MAX)
 }
 
 /// Links to the previous and the next page of a list. `address` ends with the parameter for the first row of a page.

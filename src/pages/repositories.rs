@@ -1,36 +1,35 @@
-//! The list of repositories, and the tags of one.
+//! The list of repositories.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-use std::time::UNIX_EPOCH;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytesize::ByteSize;
-use flotilla_raft::{RepositoryName, Tag, TagRecord, TagVersion};
+use flotilla_raft::RepositoryName;
 use flotilla_storage::{Digest, StorageError};
 use maud::{Markup, html};
 
-use super::image::Summary;
-use super::{Live, NOW, Page, address, ago, by, host, is_plain, limited, pager, rules, short};
+use super::{Live, Page, ROWS, SKIPPED_MAX, address, ago_at, host, is_plain, limited, pager, short, skipped};
 use crate::access::Client;
 use crate::api::cluster;
 use crate::api::repositories::{SizedRepository, Sort, first_by};
 use crate::api::status::Verdict;
 use crate::documents::access::Permission;
 use crate::escape;
-use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::guard::Guard;
+use crate::http::error::HttpError;
 use crate::http::request::{client, query};
-use crate::http::view::{Repository, View};
+use crate::http::view::View;
+use crate::image::ShortDigest;
+use crate::inspection::{About, Examiner};
 use crate::node::Node;
 use crate::oci::extract::encoded;
 
-/// How many rows a page has.
-const ROWS: usize = 100;
+/// The most first path segments that the page offers.
+const FOLDERS_MAX: usize = 100;
 
-/// How many tags are read at a time, and how often. Others are missing from the page.
-const TAGS_READ: usize = 1000;
-const READS_MAX: usize = 100;
+/// How long the page may read descriptions. Those that it has read are remembered.
+const DESCRIPTIONS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The image that a new user is invited to copy.
 const FIRST: &str = "library/alpine";
@@ -43,8 +42,63 @@ const COLUMNS: [(Sort, &str, &str); 4] = [
     (Sort::Pushed, "pushed", "Last push"),
 ];
 
-/// How many repositories the last page may come after. Finding them takes memory.
-const SKIPPED_MAX: usize = 100_000;
+/// What a request for the list asks for.
+#[derive(Clone)]
+struct ListQuery {
+    /// In lower case.
+    search: String,
+    /// A first path segment; empty for all.
+    folder: String,
+    sort: Sort,
+    skipped: usize,
+}
+
+/// A page of the list.
+struct RepositoryList {
+    /// Each with what it is, and its manifest if the search is for a digest.
+    rows: Vec<(SizedRepository, Option<About>, Option<Digest>)>,
+    total: u64,
+    /// The first path segments, each with its number of repositories.
+    folders: BTreeMap<String, u64>,
+    /// Whether some descriptions were not searched.
+    is_partial: bool,
+}
+
+impl ListQuery {
+    fn read(&self, examiner: &Examiner, view: &View, now_ms: u64) -> Result<RepositoryList, StorageError> {
+        let Self { search, folder, sort, skipped } = self;
+        let digits = search.rsplit('@').next().unwrap_or_default();
+        let digest = ShortDigest::parse(digits).or_else(|| ShortDigest::parse(&format!("sha256:{digits}")));
+        let manifest_in = |name: &RepositoryName| {
+            view.repository(name.clone())?.manifests_beginning(digest.as_ref()?).ok()?.into_iter().next()
+        };
+        let (folders, is_partial) = (RefCell::new(BTreeMap::new()), Cell::new(false));
+        let about = |name: &RepositoryName| {
+            is_partial.set(is_partial.get() || !examiner.has_time());
+            examiner.about_repository(&view.repository(name.clone()).filter(|_| !is_partial.get())?).ok().flatten()
+        };
+        let is_wanted = |name: &RepositoryName| {
+            let (first, mut folders) = (name.as_str().split_once('/').map(|(first, _)| first), folders.borrow_mut());
+            if let Some(first) = first.filter(|first| folders.len() < FOLDERS_MAX || folders.contains_key(*first)) {
+                *folders.entry(first.to_owned()).or_default() += 1;
+            }
+            (folder.is_empty() || first == Some(folder))
+                && ((is_found(name, search) && !search.starts_with("sha256:") && !search.starts_with('@'))
+                    || manifest_in(name).is_some()
+                    || (digest.is_none()
+                        && about(name).is_some_and(|it| it.description.to_lowercase().contains(search))))
+        };
+        let sizes = |after: Option<&RepositoryName>, count| view.repository_sizes(after, count);
+        let (found, total) = first_by(sizes, now_ms, None, skipped + ROWS, is_wanted, *sort)?;
+        let was_partial = is_partial.get();
+        let row = |one: SizedRepository| {
+            let name = one.repository.parse::<RepositoryName>().ok();
+            (one, name.as_ref().and_then(about), name.as_ref().and_then(manifest_in))
+        };
+        let rows = found.into_iter().skip(*skipped).map(row).collect();
+        Ok(RepositoryList { rows, total, folders: folders.into_inner(), is_partial: was_partial })
+    }
+}
 
 /// `GET /`
 pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -55,14 +109,13 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
     let skipped = skipped(&request);
     let (freshness, host) = (node.catch_up().await?, host(&request).await?);
     let live = Live::images(&node, "**");
-    let (view, wanted, now_ms) = (View::of(&request)?, search.clone(), node.consensus.now_ms());
-    let (mut found, total) = blocking_http(move || {
-        let sizes = |after: Option<&RepositoryName>, count| view.repository_sizes(after, count);
-        first_by(sizes, now_ms, None, skipped + ROWS, |name| is_found(name, &wanted), sort)
-    })
-    .await?;
-    found.drain(..skipped.min(found.len()));
-    let searched = encoded(&search);
+    let folder = limited(query(&request, "path").unwrap_or_default().trim_matches('/')).to_owned();
+    let (view, now_ms) = (View::of(&request)?, node.consensus.now_ms());
+    let (asked, seen) = (ListQuery { search: search.clone(), folder: folder.clone(), sort, skipped }, view.clone());
+    let read =
+        node.inspector.examine(&view, DESCRIPTIONS_WITHIN, move |examiner| Ok(asked.read(examiner, &seen, now_ms)?));
+    let RepositoryList { rows: found, total, folders, is_partial } = read.await?;
+    let searched = format!("{}&path={}", encoded(&search), encoded(&folder));
     let status = match client.may(Permission::Audit, None) {
         true => Some(cluster::status(&node).await?),
         false => None,
@@ -76,21 +129,30 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
         }
         h1 { "Repositories" }
         form.search method="get" action="/" role="search" {
-            input type="search" name="search" value=(search) placeholder="Find a repository" aria-label="Find a repository";
+            input type="search" name="search" value=(search) placeholder="Name, description or digest" aria-label="Find a repository";
+            @if !folder.is_empty() { input type="hidden" name="path" value=(folder); }
             @if sort != Sort::Name { input type="hidden" name="sort" value=(sorted); }
             button { "Search" }
         }
+        @if folders.len() > 1 || !folder.is_empty() { nav.folders aria-label="Paths" {
+            a href="/" aria-current=[folder.is_empty().then_some("page")] { "All" }
+            @for (name, count) in &folders {
+                a href={ "/?path=" (name) } aria-current=[(*name == folder).then_some("page")] { (name) " " small { (count) } }
+            }
+        } }
+        @if is_partial { p.notice { "Not all descriptions could be searched in time. Search again to include more." } }
         @if client.has_session() && client.is_user() {
             p.count { "To push and pull, " a href="/ui/account" { "create a token" } "." }
         }
         @if found.is_empty() {
             @if total > 0 { p { "There are no more repositories." } }
+            @else if search.is_empty() && !folder.is_empty() { p { "There are no repositories below “" (folder) "”." } }
             @else if search.is_empty() && client.may(Permission::Push, FIRST.parse().ok().as_ref()) { (first_push(&host, &client, is_plain(&request))) }
             @else if search.is_empty() { p {
                 "There are no images that you may pull."
                 @if client.is_anonymous() { " " a href="/login" { "Log in" } " to see more." }
             } }
-            @else { p { "No repository contains “" (search) "”." } }
+            @else { p { "No repository has “" (search) "” in its name, description or digests." } }
         } @else {
             div.scroll { table {
                 thead { tr { @for (column, name, title) in COLUMNS {
@@ -98,11 +160,16 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
                         a href={ "/?sort=" (name) "&search=" (searched) } { (title) }
                     }
                 } } }
-                tbody { @for one in &found { tr {
-                    td.name { a href={ "/ui/repositories/" (one.repository) } { (one.repository) } }
+                tbody { @for (one, about, digest) in &found { tr {
+                    td.name {
+                        a href={ "/ui/repositories/" (one.repository) } { (one.repository) }
+                        @if let Some(about) = about { " " span.kind { (about.artifact.kind()) } }
+                        @if let Some(digest) = digest { br; a href=(address(&one.repository, digest)) { (short(&digest.to_string())) } }
+                        @if let Some(about) = about.as_ref().filter(|it| !it.description.is_empty()) { br; small { bdi { (about.description) } } }
+                    }
                     td.number { (ByteSize(one.bytes)) }
                     td.number.minor { (growth(one.growth_bytes)) }
-                    td.number { (pushed(one, now_ms)) }
+                    td.number { (ago_at(now_ms, one.pushed.as_deref().unwrap_or_default())) }
                 } } }
             } }
             p.count {
@@ -120,23 +187,12 @@ fn growth(bytes: i64) -> Markup {
     html! { @if bytes > 0 { "+" (size) } @else if bytes < 0 { "−" (size) } @else { "–" } }
 }
 
-fn pushed(one: &SizedRepository, now_ms: u64) -> Markup {
-    let time =
-        one.pushed.as_ref().and_then(|text| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok());
-    html! { @if let Some(time) = time { (ago(now_ms, time.as_millis() as u64)) } @else { "–" } }
-}
-
 /// Whether a repository is found by a part of its name, or by the whole name of an image, as in `docker pull`.
 fn is_found(repository: &RepositoryName, search: &str) -> bool {
     let path = search.trim_start_matches("docker://").split('@').next().unwrap_or_default();
     let path = path.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(path, |(path, _)| path);
     let is_host = |host: &str| host.strip_suffix('/').is_some_and(|host| !host.contains('/'));
     repository.as_str().contains(path) || path.strip_suffix(repository.as_str()).is_some_and(is_host)
-}
-
-/// The number of rows on earlier pages.
-fn skipped(request: &HttpRequest) -> usize {
-    query(request, "skip").and_then(|number| number.parse().ok()).unwrap_or(0).min(SKIPPED_MAX)
 }
 
 fn first_push(host: &str, client: &Client, plain: bool) -> Markup {
@@ -148,180 +204,6 @@ fn first_push(host: &str, client: &Client, plain: bool) -> Markup {
             "docker://docker.io/" (FIRST) " " (escape::argument(&format!("docker://{host}/{FIRST}")))
         } }
     }
-}
-
-/// The first two platforms, and how many more there are.
-fn platforms(names: &[String]) -> Markup {
-    let more = names.len().saturating_sub(2);
-    html! {
-        span.short title=(limited(&names.join(", "))) {
-            (limited(&names[..names.len() - more].join(", "))) @if more > 0 { " and " (more) " more" }
-        }
-    }
-}
-
-/// A tag in the list of a repository.
-struct Row {
-    tag: Tag,
-    digest: Digest,
-    summary: Summary,
-    is_blocked: bool,
-    /// When the tag was moved here, and by whom.
-    pushed: (u64, String),
-}
-
-/// Those tags that contain a text, the newest first, without the first `skipped` ones. Also returns how many there are.
-fn rows(repository: &Repository, search: &str, skipped: usize) -> Result<(Vec<Row>, usize), StorageError> {
-    let (mut newest, mut total, mut after) = (BinaryHeap::new(), 0, None::<Tag>);
-    for _ in 0..READS_MAX {
-        let tags = repository.tag_records(after.as_ref(), TAGS_READ)?;
-        after = tags.last().map(|(tag, _)| tag.clone());
-        for (tag, record) in tags.into_iter().filter(|(tag, _)| tag.as_str().contains(search)) {
-            total += 1;
-            newest.push((Reverse(record.time_ms), tag));
-            if newest.len() > skipped + ROWS {
-                newest.pop();
-            }
-        }
-        if after.is_none() {
-            break;
-        }
-    }
-    let mut rows = Vec::new();
-    for (_, tag) in newest.into_sorted_vec().into_iter().skip(skipped) {
-        // It may have been deleted since it was listed.
-        let Some(TagRecord { digest, time_ms, actor, .. }) = repository.tag(&tag)? else { continue };
-        rows.push(Row {
-            tag,
-            digest,
-            summary: Summary::of(repository, &digest)?,
-            is_blocked: repository.is_blocked(&digest)?,
-            pushed: (time_ms, actor),
-        });
-    }
-    Ok((rows, total))
-}
-
-/// The tags of a repository.
-pub(super) async fn show(
-    node: &Node,
-    guard: &Guard,
-    request: &HttpRequest,
-    repository: Repository,
-) -> Result<HttpResponse, HttpError> {
-    let client = client(request)?;
-    let search = query(request, "search").unwrap_or_default().trim().to_owned();
-    let skipped = skipped(request);
-    let freshness = node.catch_up().await?;
-    let live = Live::images(node, repository.name().as_str());
-    let (listed, wanted) = (repository.clone(), search.clone());
-    let read = blocking_http(move || Ok::<_, StorageError>((listed.exists()?, rows(&listed, &wanted, skipped)?)));
-    let (exists, (rows, total)) = read.await?;
-    if !exists {
-        return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
-    }
-    let (now_ms, host) = (node.consensus.now_ms(), host(request).await?);
-    let other_pages = format!("/ui/repositories/{repository}?search={}&skip=", encoded(&search));
-    let rules = rules::of_repository(node, guard, View::of(request)?, repository.name().clone()).await?;
-    let content = html! {
-        p.path { a href="/" { "Repositories" } }
-        h1 { (repository) }
-        @if total > ROWS || !search.is_empty() {
-            form.search method="get" role="search" {
-                input type="search" name="search" value=(search) placeholder="Find a tag" aria-label="Find a tag";
-                button { "Search" }
-            }
-        }
-        @if !rows.is_empty() {
-            @if let Some(newest) = rows.iter().find(|row| row.tag.companion_of().is_none() && !row.is_blocked).filter(|_| skipped == 0) {
-                pre { code { (newest.summary.artifact.pull(&format!("{host}/{repository}:{}", newest.tag), is_plain(request))) } }
-            }
-            div.scroll { table {
-                thead { tr { th { "Tag" } th.minor { "Platforms" } th.number { "Size" } th { "Pushed" } th.minor { "Digest" } } }
-                tbody { @for row in &rows { tr {
-                    td.name { a href=(address(&repository, &row.tag)) { (row.tag) } @if row.is_blocked { " " strong { "blocked" } } }
-                    td.minor { (platforms(&row.summary.platforms)) }
-                    td.number { (row.summary.bytes.map_or("–".to_owned(), |bytes| ByteSize(bytes).to_string())) }
-                    td { (ago(now_ms, row.pushed.0)) (by(&client, &row.pushed.1)) }
-                    td.minor { (short(&row.digest.to_string())) }
-                } } }
-            } }
-            @if total > ROWS { p.count { @if total >= TAGS_READ * READS_MAX { "At least " } (total) " tags" } }
-        } @else if !search.is_empty() {
-            p {
-                "No tag contains “" (search) "”."
-                @if search.parse::<Tag>().is_ok() { " " a href=(address(&repository, &search)) { "Was it deleted?" } }
-            }
-        } @else if total > 0 {
-            p { "There are no more tags." }
-        } @else {
-            p { "No tags. Images without a tag can still be pulled by their digest." }
-        }
-        (pager(&other_pages, skipped, ROWS, total > skipped + ROWS))
-        p { a href={ "/ui/repositories/" (repository) "?deleted" } { "Deleted tags" } }
-        (rules)
-    };
-    Ok(Page { title: repository.name().as_str(), client: &client, freshness, live }.show(&content))
-}
-
-/// The tags of a repository that were deleted and can be restored, in alphabetical order.
-pub(super) async fn deleted(
-    node: &Node,
-    request: &HttpRequest,
-    repository: Repository,
-) -> Result<HttpResponse, HttpError> {
-    let client = client(request)?;
-    let freshness = node.catch_up().await?;
-    let live = Live::images(node, repository.name().as_str());
-    let first = query(request, "deleted").and_then(|tag| tag.parse::<Tag>().ok());
-    let listed = repository.clone();
-    let read = blocking_http(move || Ok::<_, StorageError>((listed.exists()?, deleted_tags(&listed, first)?)));
-    let (exists, Deleted { tags, next }) = read.await?;
-    if !exists && tags.is_empty() {
-        return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
-    }
-    let now_ms = node.consensus.now_ms();
-    let content = html! {
-        p.path { a href="/" { "Repositories" } " / " a href={ "/ui/repositories/" (repository) } { (repository) } }
-        h1 { "Deleted tags" }
-        @if tags.is_empty() { p { "None that can be restored." } } @else {
-            div.scroll { table {
-                thead { tr { th { "Tag" } th { "Deleted" } } }
-                tbody { @for (tag, version) in &tags { tr {
-                    td.name { a href=(address(&repository, tag)) { (tag) } }
-                    td { (ago(now_ms, version.time_ms)) (by(&client, &version.actor)) }
-                } } }
-            } }
-        }
-        @if let Some(next) = next { p { a href={ "/ui/repositories/" (repository) "?deleted=" (next) } { "Next page" } } }
-    };
-    Ok(Page { title: "Deleted tags", client: &client, freshness, live }.show(&content))
-}
-
-/// A page of deleted tags.
-struct Deleted {
-    tags: Vec<(Tag, TagVersion)>,
-    /// The tag after which the next page begins.
-    next: Option<Tag>,
-}
-
-/// About [`ROWS`] deleted tags after another one.
-fn deleted_tags(repository: &Repository, mut after: Option<Tag>) -> Result<Deleted, StorageError> {
-    let mut deleted = Vec::new();
-    for _ in 0..READS_MAX {
-        let tags = repository.tags_at(NOW, after.as_ref(), ROWS)?;
-        let Some((last, _)) = tags.last() else { return Ok(Deleted { tags: deleted, next: None }) };
-        after = Some(last.clone());
-        for (tag, _) in tags.into_iter().filter(|(_, digest)| digest.is_none()) {
-            if let Some((_, version)) = repository.tag_history(&tag, None, 1)?.pop() {
-                deleted.push((tag, version));
-            }
-        }
-        if deleted.len() >= ROWS {
-            break;
-        }
-    }
-    Ok(Deleted { tags: deleted, next: after })
 }
 
 #[cfg(test)]

@@ -198,7 +198,7 @@ async fn history(node: &Node, registry: Registry, name: &str) -> Result<Markup, 
                     None => p { "The document was deleted." },
                 }
                 @if number > 0 && version.text.is_some() {
-                    p { "To restore it: " code { "flotilla rollback " (name) " --to " (revision) } }
+                    p { "To restore it: " code.run { "flotilla rollback " (name) " --to " (revision) } }
                 }
             }
         }
@@ -278,7 +278,7 @@ pub(super) async fn of_repository(
     let immutable = rules.immutable_in(&repository).map(|(name, tags)| html! { code { (tags) } " (rule " (name) ")" });
     let immutable = Vec::from_iter(immutable);
     let is_cached = node.fetcher.check_push(&repository).is_err();
-    let (clients, reason, quotas) = blocking_http(move || {
+    let (clients, reason, scans, quotas) = blocking_http(move || {
         let mut quotas = Vec::new();
         for quota in rules.quotas(&repository) {
             let used = |used_bytes| QuotaUse {
@@ -299,6 +299,7 @@ pub(super) async fn of_repository(
         Ok::<_, StorageError>((
             clients.collect::<Vec<_>>(),
             retention.kept(&repository).map(|kept| kept.reason()),
+            retention.kept_scans(&repository),
             quotas,
         ))
     })
@@ -323,6 +324,7 @@ pub(super) async fn of_repository(
                     Some(reason) => { "Deletes tags that are " (reason) },
                     None => "No rule deletes its tags",
                 }
+                @if let Some(count) = scans { br; "Deletes the scans of an image that are not among its newest " (count) }
                 @if let Some(age_ms) = untagged_ms {
                     br; "Deletes images that have had no tag for " (duration(Duration::from_millis(age_ms)))
                 }

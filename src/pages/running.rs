@@ -1,12 +1,14 @@
 //! The page about what runs in Kubernetes, and whether it could start again.
 
 use actix_web::{HttpRequest, HttpResponse, web};
-use maud::html;
+use maud::{Markup, html};
 
-use super::{Live, Page, capitalized};
+use super::{Live, Page, ago_at, capitalized, short};
 use crate::http::error::HttpError;
-use crate::http::request::client;
+use crate::http::request::{client, query};
+use crate::http::view::View;
 use crate::node::Node;
+use crate::reports::Question;
 
 /// How many images the page has. Those that would not start come first.
 const ROWS: usize = 1000;
@@ -14,8 +16,13 @@ const ROWS: usize = 1000;
 /// `GET /ui/running`
 pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let (client, freshness) = (client(&request)?, node.catch_up().await?);
+    if let Some(text) = query(&request, "search").filter(|text| !text.trim().is_empty()) {
+        let content = html! { h1 { "Running" } (form(&text)) (exposure(&node, &View::of(&request)?, &text).await) };
+        return Ok(Page { title: "Running", client: &client, freshness, live: Live::No }.show(&content));
+    }
     let content = html! {
         h1 { "Running" }
+        @if node.running.is_connected() { (form("")) }
         @match node.running.images(&[]).await {
             Err(error) => p.notice { (capitalized(&error.message())) "." },
             Ok(found) => {
@@ -38,4 +45,43 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         }
     };
     Ok(Page { title: "Running", client: &client, freshness, live: Live::No }.show(&content))
+}
+
+fn form(text: &str) -> Markup {
+    html! { form.search method="get" role="search" {
+        input type="search" name="search" value=(text) placeholder="Do we run this CVE or package?" aria-label="A CVE or a package";
+        button { "Search" }
+    } }
+}
+
+/// Which images have a vulnerability or a package.
+async fn exposure(node: &Node, view: &View, text: &str) -> Markup {
+    // The names of packages can look like ids, but none begins like these.
+    let is_id = ["CVE", "GHSA-"].iter().any(|prefix| text.trim().to_uppercase().starts_with(prefix));
+    let question = match if is_id { Question::vulnerability(text) } else { Question::package(text) } {
+        Ok(question) => question,
+        Err(reason) => return html! { p.notice { (capitalized(&reason)) "." } },
+    };
+    let found = match node.running.exposure(&node.inspector, view, question.clone()).await {
+        Ok(found) => found,
+        Err(error) => return html! { p.notice { (capitalized(&error.message())) "." } },
+    };
+    let is_clean = found.affected.is_empty() && found.unknown.is_empty() && found.unverified.is_empty();
+    html! {
+        p.verdict.warning[!is_clean].bad[!found.affected.is_empty()] { (found.summary(&question).join(" ")) }
+        @if !found.affected.is_empty() || !found.unknown.is_empty() { div.scroll.lines { table {
+            thead { tr { th { "Image" } th { "Finding" } th { "Used by" } } }
+            tbody { @for one in found.affected.iter().chain(&found.unknown).take(ROWS) { tr {
+                td.command { (one.image) @if let Some(digest) = one.digest { " " (short(&digest.to_string())) } }
+                td.wrap {
+                    @for it in &one.matches { div {
+                        bdi.alarming { (it.package) " " (it.version) } @if !it.fixed.is_empty() { ", fixed in " bdi { (it.fixed) } } " "
+                        small { (ago_at(node.consensus.now_ms(), &it.time)) ", " @if it.signers.is_empty() { "unverified" } @else { "by " (it.signers.join(" and ")) } }
+                    } }
+                    @if let Some(gap) = &one.gap { span.missing { "Unknown: " (gap) } }
+                }
+                td.wrap { (one.used_by.join(", ")) }
+            } } }
+        } } }
+    }
 }

@@ -1,6 +1,7 @@
 //! What runs in Kubernetes, and whether it could start again: joins the images of pods and workloads with the contents of the
 //! repositories and the decisions of admission.
 
+mod exposure;
 mod report;
 mod stored;
 
@@ -30,6 +31,7 @@ use crate::oci::Oci;
 use crate::oci::extract::Reference;
 use crate::problems::Problem;
 use crate::upstream::Fetcher;
+pub(crate) use exposure::{ExposedImage, Exposure};
 pub(crate) use report::{RunningImage, RunningImages, StoppedImage, used_by};
 
 /// How often the leader counts the images for the metric. It lists all pods for that.

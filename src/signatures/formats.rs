@@ -63,8 +63,9 @@ pub(crate) struct Layer {
     format: Format,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Format {
+/// How a layer is signed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Format {
     SimpleSigning,
     Envelope,
     Bundle,
@@ -89,7 +90,7 @@ pub(crate) fn config_of_signature(manifest: &Manifest) -> Option<Digest> {
 }
 
 /// Whether a referrer of this artifact type is a signature: `None` if the type does not say.
-pub(super) fn is_signed_type(artifact_type: Option<&str>) -> Option<bool> {
+pub(crate) fn is_signed_type(artifact_type: Option<&str>) -> Option<bool> {
     let artifact_type = artifact_type.filter(|kind| !VAGUE_TYPES.contains(kind))?;
     Some(SIGNED_TYPES.iter().any(|known| artifact_type.starts_with(known)) && !artifact_type.contains("artifact.sbom"))
 }
@@ -100,12 +101,13 @@ pub(super) fn hints_otherwise<'a>(annotations: impl IntoIterator<Item = (&'a Str
 }
 
 /// The type of a statement according to annotations. Nobody has signed them.
-pub(super) fn hint<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a String)>) -> Option<&'a String> {
+pub(crate) fn hint<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a String)>) -> Option<&'a String> {
     annotations.into_iter().find(|(name, _)| TYPE_HINTS.contains(&name.as_str())).map(|(_, hint)| hint)
 }
 
 impl Layer {
-    fn of(descriptor: &Descriptor) -> Option<Self> {
+    /// `None` unless the layer is a signature.
+    pub(crate) fn of(descriptor: &Descriptor) -> Option<Self> {
         let format = match descriptor.media_type.as_str() {
             "application/vnd.dev.cosign.simplesigning.v1+json" => Format::SimpleSigning,
             "application/vnd.dsse.envelope.v1+json" => Format::Envelope,
@@ -120,6 +122,10 @@ impl Layer {
 
     pub(crate) fn digest(&self) -> Digest {
         self.descriptor.digest
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.format
     }
 
     /// Its size in bytes, according to its manifest.
@@ -173,6 +179,16 @@ impl Layer {
         });
         envelope.open(bundle.or(annotated), signers)
     }
+}
+
+/// The signed statement in an envelope or a bundle, exactly as [`Layer::verify`] reads it.
+pub(crate) fn payload(format: Format, content: &[u8]) -> Option<Vec<u8>> {
+    let envelope = match format {
+        Format::Envelope => parsed::<Envelope<'_>>(content).ok(),
+        Format::Bundle => parsed::<Bundle<'_>>(content).ok()?.dsse_envelope,
+        Format::SimpleSigning | Format::Notation => None,
+    };
+    decoded(&envelope?.payload).ok()
 }
 
 impl From<String> for Unusable {
@@ -315,7 +331,7 @@ fn parsed<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, String> {
 }
 
 /// Reads base64 as the tools write it: in either alphabet, with or without padding and line breaks.
-fn decoded(text: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn decoded(text: &str) -> Result<Vec<u8>, String> {
     let standard = || {
         let letters = text.bytes().filter(|letter| !letter.is_ascii_whitespace());
         Vec::from_iter(letters.map(|letter| match letter {

@@ -172,8 +172,15 @@ pub(crate) enum Proof {
 /// The results of verifications, by a hash of the layer and the signers. They stay valid whatever documents change.
 pub(crate) struct VerifiedStatements(Cache<Digest, Result<Arc<Statement>, String>>);
 
+impl VerifiedStatements {
+    /// Remembers this many.
+    pub(crate) fn up_to(count: usize) -> Self {
+        Self(Cache::new(count))
+    }
+}
+
 impl Default for VerifiedStatements {
     fn default() -> Self {
-        Self(Cache::new(VERIFIED_MAX))
+        Self::up_to(VERIFIED_MAX)
     }
 }

@@ -177,7 +177,11 @@ impl SignatureSearch<'_> {
         Ok(self.with_content(manifest, self.registry.body(manifest)?, record.size, MANIFEST_MEMORY, read))
     }
 
-    fn statement(&self, layer: &Layer) -> Result<Result<Arc<Statement>, Unusable>, StorageError> {
+    /// Verifies a layer of this repository.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn statement(&self, layer: &Layer) -> Result<Result<Arc<Statement>, Unusable>, StorageError> {
         // Before the cache, so that a node that has verified it elsewhere decides like the others.
         let digest = layer.digest();
         let link = self.registry.link(self.repository, &digest)?.filter(|link| link.revision <= self.revision);

@@ -253,6 +253,15 @@ impl Upkeep {
         }
     }
 
+    /// Whether this node applies the retention rules by itself now: it leads, and they are not new.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub(crate) async fn is_due_to_retain(&self) -> Result<bool, CollectError> {
+        let is_its_turn = self.consensus.quorum_reachable() && self.may_collect();
+        Ok(is_its_turn && self.is_in_force_for(&self.current_rules().await?, NOTICE))
+    }
+
     /// Whether this node decides what is due: it is the leader, and its clock agrees with the others.
     fn may_collect(&self) -> bool {
         let leads = self.consensus.leader() == Some(self.blobs.node_id());

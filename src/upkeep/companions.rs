@@ -6,7 +6,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::Upkeep;
 use super::in_use::InUse;
-use crate::image::{Companion, ImageGraph};
+use crate::image::ImageGraph;
 
 /// What a tag is for. Tags only compete for a place among the newest with others of their role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,10 +41,7 @@ impl Upkeep {
         {
             return Ok(TagRole::Companion);
         }
-        let is_attachment = match Companion::of(tag) {
-            Some(Companion::Referrers) => images.is_index_of_referrers(digest)?,
-            kind => kind.is_some(),
-        };
+        let is_attachment = images.is_attachment_tag(tag, digest)?;
         if is_attachment && Bug::CountOrphansAsReleases.is_planted() {
             return Ok(TagRole::Release);
         }

@@ -33,7 +33,7 @@ use scrub::Scrub;
 
 pub(crate) use error::CollectError;
 pub(crate) use pulls::Pulls;
-pub(crate) use retention::Expired;
+pub(crate) use retention::{Expired, RETENTION_ACTOR};
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 pub(crate) use storage_limit::StorageSize;
 

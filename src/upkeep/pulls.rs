@@ -40,6 +40,11 @@ impl Pulls {
         }
     }
 
+    /// Whether a manifest was pulled from this node since the last report.
+    pub(crate) fn has(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        self.noted.lock().contains(&(repository.clone(), *digest))
+    }
+
     /// Reports the pulls until now. They are only forgotten afterwards, so a report may fail or be dropped.
     ///
     /// # Errors

@@ -28,7 +28,7 @@ pub(super) const NOTICE: Duration = Duration::from_secs(60 * 60);
 const PULLS_LATE: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The name of the rules in the history of tags.
-const ACTOR: &str = "retention";
+pub(crate) const RETENTION_ACTOR: &str = "retention";
 
 /// Why a tag such as `sha256-….sig` is deleted.
 const ORPHANED: &str = "its image no longer exists";
@@ -75,7 +75,11 @@ pub(crate) struct Expired {
 }
 
 impl Upkeep {
-    pub(super) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
+    /// The retention rules in force.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub(crate) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
         let upkeep = self.clone();
         Ok(blocking(move || upkeep.documents().retention(upkeep.consensus.registry())).await??)
     }
@@ -204,7 +208,7 @@ impl Upkeep {
         let mut changes = changes.await??;
         while !changes.is_empty() {
             let proposed = self.consensus.propose(Uuid::new_v4(), Command::MoveTags(changes.clone()));
-            match actor::on_behalf_of(ACTOR.into(), proposed).await?.result {
+            match actor::on_behalf_of(RETENTION_ACTOR.into(), proposed).await?.result {
                 Ok(_) => break,
                 // It was moved or deleted in the meantime.
                 Err(Refusal::InChange { number, .. }) if (number as usize) < changes.len() => {

@@ -5,7 +5,7 @@ use flotilla_storage::Digest;
 
 use super::{Cached, Fetcher};
 use crate::blocking::blocking;
-use crate::image::{Descent, Manifest, Platform};
+use crate::image::{Companion, Descent, Manifest, Platform};
 use crate::oci::extract::Reference;
 use crate::remote::RemoteError;
 
@@ -73,6 +73,67 @@ impl Fetcher {
         } else {
             Ok(())
         }
+    }
+
+    /// Stores an image with all platforms and attachments. Returns its digest, and why attachments may be missing; `None` if its
+    /// repository has no upstream.
+    ///
+    /// # Errors
+    /// A part of the image itself cannot be fetched. What was stored until then stays.
+    pub(crate) async fn store_whole(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Option<(Digest, Option<RemoteError>)>, RemoteError> {
+        let Some(cached) = self.cached(repository)? else { return Ok(None) };
+        let (image, _) = self.kept(&cached, reference).await?;
+        let (mut subjects, mut stored) = (Descent::new(self.store_tree(&cached, &Reference::Digest(image)).await?), 0);
+        let mut failure = None;
+        while let Some(subject) = subjects.next().filter(|_| failure.is_none()) {
+            let referrers = self.list(&cached, Some(subject)).await;
+            let digests = referrers.names.iter().filter_map(|name| name.parse().ok()).map(Reference::Digest);
+            // cosign's tags are for images, and each costs a request.
+            let is_attachment =
+                self.0.consensus.registry().manifest(repository, &subject)?.is_some_and(|it| it.subject.is_some());
+            let kinds = [Companion::Signatures, Companion::Attestations, Companion::Sbom]
+                .into_iter()
+                .filter(|_| !is_attachment);
+            failure.clone_from(&referrers.error);
+            for attachment in digests.chain(kinds.filter_map(|kind| kind.tag(&subject)).map(Reference::Tag)) {
+                stored += 1;
+                match self.store_tree(&cached, &attachment).await {
+                    Ok(_) if stored > MANIFESTS_MAX => failure = Some(RemoteError::invalid("there are too many")),
+                    Ok(manifests) => {
+                        subjects.add(manifests.into_iter().filter(|_| matches!(attachment, Reference::Digest(_))))
+                    }
+                    Err(error) if error.is_missing() => {}
+                    Err(error) => failure = Some(error),
+                }
+                if failure.is_some() {
+                    break;
+                }
+            }
+        }
+        // Other nodes may have stored the blobs.
+        self.0.consensus.read_barrier().await.map_err(|error| RemoteError::unavailable(error.to_string()))?;
+        Ok(Some((image, failure)))
+    }
+
+    /// Stores a manifest and all below it, with their blobs. Returns their digests.
+    async fn store_tree(&self, cached: &Cached, reference: &Reference) -> Result<Vec<Digest>, RemoteError> {
+        let (mut descent, mut stored) = (Descent::new([self.kept(cached, reference).await?.0]), Vec::new());
+        while let Some(next) = descent.next() {
+            let (_, record) = self.kept(cached, &Reference::Digest(next)).await?;
+            descent.add(record.manifests);
+            if descent.added() > MANIFESTS_MAX {
+                return Err(RemoteError::invalid(format!("the image has more than {MANIFESTS_MAX} manifests")));
+            }
+            for blob in record.blobs {
+                self.keep_blob(cached, blob).await?;
+            }
+            stored.push(next);
+        }
+        Ok(stored)
     }
 
     /// The manifest that the upstream of a repository has for a reference now; `None` if it has none, or if there is no upstream.

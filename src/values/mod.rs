@@ -21,4 +21,5 @@ mod tests;
 pub(crate) mod text;
 pub(crate) mod tree;
 pub(crate) mod url;
+pub(crate) mod version;
 mod witness;

@@ -40,6 +40,7 @@ mod gitops;
 mod guard;
 mod hints;
 mod hooks;
+mod inspection;
 mod installation;
 mod ip_families;
 mod issuers;

@@ -17,7 +17,7 @@ const STEPS: usize = 50;
 type Move = fn(&mut Generator);
 
 /// The features, each with its moves and their weights. Every sequence has the first.
-const FEATURES: [&[(u32, Move)]; 6] = [
+const FEATURES: [&[(u32, Move)]; 7] = [
     &[
         (8, Generator::push),
         (4, Generator::pull),
@@ -30,6 +30,7 @@ const FEATURES: [&[(u32, Move)]; 6] = [
     &[(5, Generator::block), (1, Generator::unblock)],
     &[(2, Generator::rules), (4, Generator::clean_up), (2, Generator::evict)],
     &[(4, Generator::backup), (1, Generator::restore)],
+    &[(5, Generator::promote)],
 ];
 
 const SHAPES: [Shape; 7] =
@@ -111,6 +112,22 @@ impl Generator {
     fn rollback(&mut self) {
         let (repository, tag, _) = self.pushed();
         self.steps.extend(tag.filter(|_| !repository.is_cached()).map(|tag| Operation::Rollback(repository, tag)));
+    }
+
+    fn promote(&mut self) {
+        let (source, target) = (self.name(), self.repository());
+        let target = if target.is_cached() || self.chance(0.5) {
+            self.one_of(&[Repository::App, Repository::Web])
+        } else {
+            target
+        };
+        let tag = *self.tags.choose(&mut self.random).expect("there are tags");
+        self.steps.push(Operation::Promote(source, target, tag));
+        let name = Reference::by_tag(target, tag);
+        let next =
+            self.one_of(&[Operation::Start(name), Operation::Untag(target, tag), Operation::Rollback(target, tag)]);
+        let is_used = self.chance(0.4);
+        self.steps.extend(is_used.then_some(next));
     }
 
     fn pull(&mut self) {

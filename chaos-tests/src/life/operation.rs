@@ -30,6 +30,8 @@ pub(super) enum Operation {
     Delete(Repository, Manifest),
     /// `rollback team/app:v1`, to the version before the current one.
     Rollback(Repository, Tag),
+    /// `promote hub/app:v1 team/app:v2`
+    Promote(Reference, Repository, Tag),
     /// `pull hub/app:v1 amd64`
     Pull(Reference, Architecture),
     /// `upstream off`
@@ -90,6 +92,7 @@ impl fmt::Display for Operation {
             Self::Untag(repository, tag) => format!("untag {repository}:{tag:?}"),
             Self::Delete(repository, manifest) => format!("delete {repository}@{manifest:?}"),
             Self::Rollback(repository, tag) => format!("rollback {repository}:{tag:?}"),
+            Self::Promote(source, target, tag) => format!("promote {source:?} {target}:{tag:?}"),
             Self::Pull(reference, architecture) => format!("pull {reference:?} {architecture}"),
             Self::Upstream(is_on) => format!("upstream {}", state(is_on)),
             Self::Start(reference) => format!("start {reference:?}"),
@@ -131,6 +134,10 @@ impl FromStr for Operation {
                     ("rollback", Some(tag), None) => Self::Rollback(repository, tag),
                     _ => bail!("cannot {verb} {reference}"),
                 }
+            }
+            ["promote", source, target] => {
+                let target: Reference = target.parse()?;
+                Self::Promote(source.parse()?, target.repository, target.lone_tag().context("a target has a tag")?)
             }
             ["pull", reference, architecture] => Self::Pull(reference.parse()?, architecture.parse()?),
             ["upstream", state @ ("on" | "off")] => Self::Upstream(state == "on"),

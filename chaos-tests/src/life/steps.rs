@@ -12,7 +12,7 @@ use super::model::{Model, Past, Pod};
 use super::names::{Architecture, Manifest, Reference, Repository, Tag};
 use super::observed::Life;
 use super::operation::{Operation, Scope};
-use super::probes::{blocked, forecasts, served};
+use super::probes::{blocked, forecasts, promoted, served};
 use super::rules::{self, Rule, restored};
 use super::stand_ins::FILLER;
 use super::world::{Review, World};
@@ -57,6 +57,7 @@ impl Life {
             Operation::Untag(repository, tag) => self.delete(Reference::by_tag(repository, tag)).await,
             Operation::Delete(repository, manifest) => self.delete(Reference::by_digest(repository, manifest)).await,
             Operation::Rollback(repository, tag) => self.rollback(repository, tag).await,
+            Operation::Promote(source, target, tag) => promoted::promote(self, source, target, tag).await,
             Operation::Pull(name, architecture) => served::pull(self, name, architecture).await.map(drop),
             Operation::Upstream(is_on) => {
                 self.switch_upstream(is_on);

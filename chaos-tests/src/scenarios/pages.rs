@@ -14,7 +14,9 @@ use crate::browser::Driver;
 use crate::client::{Client, Way};
 use crate::cluster::{Cluster, Node, Options};
 use crate::fixture::{SOON, add};
-use crate::image::{Image, OCI_INDEX, OCI_MANIFEST, random_bytes};
+use crate::image::{Image, OCI_INDEX, OCI_MANIFEST, random_bytes, sha256};
+use crate::reports::{SBOM, SCAN, Subject, sbom, scan};
+use crate::signing::Key;
 
 /// The command that created each layer, and its size in KiB.
 type Layers = &'static [(&'static str, usize)];
@@ -94,6 +96,8 @@ async fn fill(cluster: &Cluster) -> anyhow::Result<String> {
     alice.apply(RULES).await?;
     let bob = cluster.client().logged_in("bob", &add(cluster, &["user", "add", "bob", "--admin"]).await?);
     let ci = cluster.client().logged_in("ci", &add(cluster, &["robot", "add", "ci"]).await?);
+    let keys = [Key::new()?, Key::new()?];
+    alice.apply(&format!("{}---\n{}", keys[0].signer("release"), keys[1].signer("scanner"))).await?;
     let mut random = rand::rng();
     let base = random_bytes(&mut random, 3_400 << 10);
     for (who, repository, layers) in IMAGES {
@@ -102,18 +106,42 @@ async fn fill(cluster: &Cluster) -> anyhow::Result<String> {
         for version in ["1.4.0", "1.4.1", "1.5.0"] {
             let mut content = vec![("ADD alpine-minirootfs-3.23.2-x86_64.tar.gz /", base.clone())];
             content.extend(layers.iter().map(|(step, kib)| (*step, random_bytes(&mut random, kib << 10))));
-            push(client, repository, version, content).await?;
+            let digest = push(client, repository, version, content).await?;
+            vouch(Subject { client, repository, digest: &digest }, version, &keys).await?;
         }
     }
     Ok(password)
 }
 
-/// Pushes an image as docker does: as an index with one platform and an attestation.
-async fn push(client: &Client, repository: &str, version: &str, content: Vec<(&str, Bytes)>) -> anyhow::Result<()> {
+/// Signs an image and attaches reports, the more the newer it is.
+async fn vouch(subject: Subject<'_>, version: &str, [release, scanner]: &[Key; 2]) -> anyhow::Result<()> {
+    let findings = [
+        ["CVE-2026-1234", "CRITICAL", "libssl3", "3.5.1-r0", "3.5.2-r0"],
+        ["CVE-2026-4410", "MEDIUM", "busybox", "1.37.0-r1", ""],
+        ["CVE-2026-0872", "LOW", "zlib", "1.3.1-r2", "1.3.2-r0"],
+    ];
+    if version == "1.4.1" {
+        subject.attach("application/json", scan(&findings, "", 30).to_string(), json!({})).await?;
+    } else if version == "1.5.0" {
+        let workflow = json!({"repository": "https://git.example.com/shop", "path": ".github/workflows/release.yml"});
+        let source = json!({"digest": {"gitCommit": "4f2a9c1e07b3d58a6c90f1e2d3b4a5c6d7e8f901"}});
+        let build = json!({"externalParameters": {"workflow": workflow}, "resolvedDependencies": [source]});
+        release.sign(subject.client, subject.repository, subject.digest).await?;
+        subject.attest(release, "https://slsa.dev/provenance/v1", &json!({"buildDefinition": build})).await?;
+        subject.attest(release, SBOM, &sbom(findings.map(|[_, _, name, it, _]| (name.into(), it.into())))).await?;
+        subject.attest(scanner, SCAN, &scan(&findings[1..], "amd64", 4)).await?;
+    }
+    Ok(())
+}
+
+/// Pushes an image as docker does: as an index with one platform and an attestation. Returns its digest.
+async fn push(client: &Client, repository: &str, version: &str, content: Vec<(&str, Bytes)>) -> anyhow::Result<String> {
     let history: Vec<Value> = content.iter().map(|(step, _)| json!({"created_by": step})).collect();
+    let description = format!("The {} service", repository.rsplit('/').next().unwrap_or_default());
+    let labels = json!({"org.opencontainers.image.description": description});
     let config = json!({
         "os": "linux", "architecture": "amd64", "created": "2026-12-17T09:12:44Z", "history": history,
-        "config": {"Env": [format!("VERSION={version}")], "Entrypoint": ["/start"], "User": "65532"},
+        "config": {"Env": [format!("VERSION={version}")], "Entrypoint": ["/start"], "User": "65532", "Labels": labels},
     });
     let image = Image::of(config.to_string().into(), content.into_iter().map(|(_, layer)| layer).collect());
     client.push(repository, &format!("{version}-amd64"), &image, Way::Put).await?;
@@ -134,7 +162,7 @@ async fn push(client: &Client, repository: &str, version: &str, content: Vec<(&s
     for suffix in ["amd64", "attestation"] {
         client.delete(&format!("/v2/{repository}/manifests/{version}-{suffix}")).await?.expect(&[202])?;
     }
-    Ok(())
+    Ok(sha256(index.to_string().as_bytes()))
 }
 
 struct Browser {
@@ -167,6 +195,12 @@ async fn click_through(cluster: &Cluster, browser: &Browser, window: &WebDriver)
     let shown = text().await?;
     ensure!(shown.contains("RUN cargo build --release") && shown.contains("Attestation"), "{shown}");
     ensure!(shown.contains("May run in the namespace default"), "{shown}");
+    ensure!(
+        ["By release", "From commit 4f2a9c1", "1 medium, 1 low"].iter().all(|fact| shown.contains(fact)),
+        "{shown}"
+    );
+    find(By::Css("button.copy")).await?.click().await?;
+    find(By::XPath("//button[.='Copied']")).await?;
     find(By::Name("with")).await?.send_keys("1.4.0\n").await?;
     find(By::XPath("//h1[contains(., '1.5.0 and 1.4.0')]")).await?;
     let shown = text().await?;
@@ -201,6 +235,7 @@ async fn photograph(
         ("images", "/"),
         ("repository", "/ui/repositories/shop/cart"),
         ("image", "/ui/repositories/shop/cart?image=1.5.0"),
+        ("packages", "/ui/repositories/shop/cart?image=1.5.0&packages="),
         ("comparison", "/ui/repositories/shop/cart?image=1.5.0&with=1.4.0"),
         ("deleted", "/ui/repositories/shop/cart?deleted"),
         ("cluster", "/ui/cluster"),

@@ -8,6 +8,7 @@ use crate::admission::explain::{
     DemandExplanation, Effect, Explanation, FindingExplanation, PolicyExplanation, SignatureExplanation,
 };
 use crate::cli::api::Query;
+use crate::cli::image_names;
 use crate::documents::image_reference::without_scheme;
 use crate::escape;
 
@@ -32,7 +33,8 @@ pub(in crate::cli) struct Explain {
 }
 
 impl Explain {
-    pub(super) async fn run(self) -> anyhow::Result<()> {
+    pub(super) async fn run(mut self) -> anyhow::Result<()> {
+        self.image = image_names::completed(&self.query.node, &self.image).await?;
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
         let (image, namespace) = (encoded(without_scheme(&self.image)), encoded(&self.namespace));
         let account =

@@ -12,9 +12,12 @@ use flotilla_raft::{
 };
 use flotilla_storage::{Digest, StorageError};
 
-use crate::http::error::HttpError;
+use crate::http::error::{Code, HttpError};
 use crate::http::guard::checked_repository;
-use crate::image::ImageGraph;
+use crate::image::{ImageGraph, Pointer, ShortDigest};
+
+/// The most manifests that are read for a short digest.
+const SIMILAR_MAX: usize = 64;
 
 type Read<T> = Result<T, StorageError>;
 
@@ -64,6 +67,30 @@ impl Repository {
         self.registry.manifest(&self.name, digest)
     }
 
+    /// The manifests whose digests begin like this.
+    pub(crate) fn manifests_beginning(&self, short: &ShortDigest) -> Read<Vec<Digest>> {
+        let found = self.registry.manifests_beginning(&self.name, &short.key(), SIMILAR_MAX)?;
+        Ok(found.into_iter().filter(|digest| short.begins(digest)).collect())
+    }
+
+    /// The manifest that a person names, if it is here.
+    ///
+    /// # Errors
+    /// Damaged data, or 400 if a short digest fits several.
+    pub(crate) fn resolve(&self, pointer: &Pointer) -> Result<Option<Digest>, HttpError> {
+        match pointer {
+            Pointer::Tag(tag) => Ok(self.tag(tag)?.map(|record| record.digest)),
+            Pointer::Digest(digest) => Ok(self.manifest(digest)?.map(|_| *digest)),
+            Pointer::Short(short) => match self.manifests_beginning(short)?[..] {
+                [one, other, ..] => {
+                    let message = format!("{short} fits both {one} and {other}: write more digits");
+                    Err(HttpError::bad_request(Code::DigestInvalid, message))
+                }
+                ref found => Ok(found.first().copied()),
+            },
+        }
+    }
+
     /// A deleted manifest that is kept for history.
     pub(crate) fn former_manifest(&self, digest: &Digest) -> Read<Option<FormerManifest>> {
         self.registry.former_manifest(&self.name, digest)
@@ -86,11 +113,6 @@ impl Repository {
     /// The blobs of a manifest that it held at a revision, with their sizes in bytes.
     pub(crate) fn blobs_at(&self, manifest: &ManifestRecord, revision: u64) -> Read<Vec<(Digest, u64)>> {
         self.registry.blobs_at(&self.name, manifest, revision)
-    }
-
-    /// Whether a block stops a manifest, or one below it.
-    pub(crate) fn is_blocked(&self, image: &Digest) -> Read<bool> {
-        self.images().has_blocked(*image)
     }
 
     /// Whether a manifest came from an upstream.

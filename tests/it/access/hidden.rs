@@ -38,10 +38,11 @@ const UNSTEADY_HEADERS: [&str; 6] =
     ["date", "x-request-id", "flotilla-revision", "flotilla-cluster", "docker-upload-uuid", "content-length"];
 
 /// What precedes a revision, a time or an id, and the characters that may end it.
-const UNSTEADY: [(&str, &str); 16] = [
+const UNSTEADY: [(&str, &str); 17] = [
     ("\"revision\":", ",}"),
     ("\"time\":", ",}"),
     ("\"pushed\":", ",}"),
+    ("\"last_pulled\":", ",}"),
     ("\"id\":", ",}"),
     ("\"next\":", ",}"),
     ("\"request_id\":", ",}"),

@@ -13,7 +13,10 @@ const PAGE: &str = "docs/api-reference.md";
 
 /// Headings, with the segments of paths that belong under them.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Tags and repositories", &["repositories", "transactions", "images", "watch"]),
+    (
+        "Tags and repositories",
+        &["repositories", "transactions", "images", "watch", "tags", "inspection", "resolve", "promotions"],
+    ),
     ("Documents", &["documents", "hooks"]),
     ("Logins and audit", &["token", "account", "revocations", "access", "audit"]),
     ("Admission and blocks", &["admission", "blocks", "running"]),

@@ -2,4 +2,5 @@
 
 pub(super) mod blocked;
 pub(super) mod forecasts;
+pub(super) mod promoted;
 pub(super) mod served;

@@ -25,6 +25,7 @@ pub(super) enum Rule {
     Forecast,
     Admitted,
     Served,
+    Promoted,
 }
 
 impl fmt::Display for Rule {
@@ -37,6 +38,7 @@ impl fmt::Display for Rule {
             Self::Forecast => "plans and explanations must come true",
             Self::Admitted => "pods must be admitted as the policy says",
             Self::Served => "images must be served and cached",
+            Self::Promoted => "a promotion must bring everything, or move no tag",
         })
     }
 }

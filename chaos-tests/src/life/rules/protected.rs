@@ -55,6 +55,7 @@ fn may_move(before: &Model, operation: &Operation, (repository, tag): (Repositor
     before.upstream.tags.get(&(repository, tag)) == Some(&new)
         || matches!(operation, Operation::Import)
         || *operation == Operation::Push(repository, Some(tag), new)
+        || matches!(*operation, Operation::Promote(_, target, moved) if (target, moved) == (repository, tag))
         || *operation == Operation::Rollback(repository, tag)
 }
 

@@ -1,0 +1,138 @@
+//! Finds the image that a person names, as in `team/app:v1` or `registry.example.com/team/app@sha256:0123456789ab`.
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, HttpResponse, get, web};
+use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::documents::refused;
+use crate::documents::image_reference::{ImageReference, without_scheme};
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::request::{header, query};
+use crate::http::revision::at_revision;
+use crate::http::view::{Repository, View};
+use crate::image::{ImageName, Pointer};
+use crate::node::Node;
+use crate::values::name::{self, looks_like_host};
+use crate::values::text::bare;
+
+/// The longest name, in bytes.
+const NAME_MAX: usize = 1000;
+
+/// An image in a repository that the client may pull from. It need not exist.
+#[derive(Clone)]
+pub(super) struct NamedImage {
+    pub(super) repository: Repository,
+    pub(super) name: ImageName,
+    /// Whether the name seems to begin with a registry that is not known here.
+    pub(super) has_unknown_host: bool,
+}
+
+impl NamedImage {
+    /// Reads a name. It may begin with a name of this registry or of an upstream, unless a repository is called like that.
+    ///
+    /// # Errors
+    /// 400 if it is invalid, 403 if the client may not pull from the repository.
+    pub(super) async fn of(node: &Node, request: &HttpRequest, text: &str) -> Result<Self, HttpError> {
+        let text = without_scheme(bare(text));
+        let invalid = |reason: String| refused(format_args!("{text:.300}: {reason}"));
+        if text.len() > NAME_MAX {
+            return Err(invalid("this name is too long".to_owned()));
+        }
+        let (view, mut name) = (View::of(request)?, text.parse::<ImageName>().map_err(invalid)?);
+        let literal = name::repository(&name.path);
+        let exists = |it: &RepositoryName| view.repository(it.clone()).is_some_and(|it| it.exists().unwrap_or(false));
+        let host =
+            name.path.split_once('/').filter(|(host, _)| looks_like_host(host) && !literal.as_ref().is_ok_and(exists));
+        let found = match host {
+            Some((host, path)) if header(request, "host") == Some(host) => path.parse().ok(),
+            Some(_) => {
+                let (rules, image) = (node.admission.image_rules().await?, ImageReference::parse(&name.path).ok());
+                image.and_then(|image| rules.repository_of(&image.registry, &image.repository))
+            }
+            None => None,
+        };
+        let has_unknown_host = host.is_some() && found.is_none();
+        let repository = found.map_or(literal, Ok).map_err(invalid)?;
+        name.path = repository.to_string();
+        let repository = view.repository(repository).ok_or_else(|| denied(&view, "pull", &name.path))?;
+        Ok(Self { repository, name, has_unknown_host })
+    }
+
+    /// The image in the query parameter `image`.
+    ///
+    /// # Errors
+    /// As [`NamedImage::of`].
+    pub(super) async fn in_query(node: &Node, request: &HttpRequest) -> Result<Self, HttpError> {
+        let text = query(request, "image").ok_or_else(|| refused("the query parameter `image` is required"))?;
+        Self::of(node, request, &text).await
+    }
+
+    /// What it points at. As in a pod, that is `latest` if the name does not say.
+    pub(super) fn pointer(&self) -> Pointer {
+        self.name.pointer().unwrap_or_else(|| Pointer::Tag("latest".parse().expect("a valid tag")))
+    }
+
+    /// Its tag, unless a digest overrides that.
+    pub(super) fn tag(&self) -> Option<Tag> {
+        if let Pointer::Tag(tag) = self.pointer() { Some(tag) } else { None }
+    }
+
+    /// Its manifest.
+    ///
+    /// # Errors
+    /// 404 if there is none, 400 if a short digest fits several.
+    pub(super) async fn digest(&self) -> Result<Digest, HttpError> {
+        let (Self { repository, has_unknown_host, .. }, pointer) = (self.clone(), self.pointer());
+        blocking_http(move || match repository.resolve(&pointer)? {
+            Some(digest) => Ok(digest),
+            None if repository.exists()? => {
+                let message = format!(
+                    "{repository} has no image {pointer}; `flotilla tag list --long {repository}` lists its images"
+                );
+                Err(HttpError::not_found(Code::ManifestUnknown, message))
+            }
+            None => {
+                let advice = name::without_registry(repository.name().as_str()).filter(|_| has_unknown_host);
+                let advice = advice.unwrap_or_else(|| "`flotilla repository list` lists all".to_owned());
+                Err(HttpError::not_found(Code::NameUnknown, format!("there is no repository {repository}; {advice}")))
+            }
+        })
+        .await
+    }
+}
+
+/// The refusal for a client that lacks a permission.
+pub(super) fn denied(view: &View, permission: &str, repository: &str) -> HttpError {
+    match view.client().is_anonymous() {
+        true => HttpError::unauthorized(format!("log in to {permission} {repository}")),
+        false => {
+            let message = format!("{} may not {permission} {repository}", view.client().name());
+            HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message)
+        }
+    }
+}
+
+/// The manifest that a name stands for.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ResolvedImage {
+    pub(crate) repository: String,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+}
+
+/// Finds the digest of an image. This does not count as a pull, and asks no upstream.
+#[utoipa::path(
+    params(("image" = String, Query, description = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough")),
+    responses((status = 200, body = ResolvedImage), (status = 404, body = Object, description = "There is no such image")),
+)]
+#[get("/api/v1/resolve")]
+pub(super) async fn resolve_image(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let image = NamedImage::in_query(&node, &request).await?;
+    let digest = image.digest().await.map_err(|error| freshness.missing(error))?;
+    let resolved = ResolvedImage { repository: image.name.path, digest };
+    Ok(at_revision(node.consensus.applied_index(), freshness, &resolved))
+}

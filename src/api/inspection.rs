@@ -1,0 +1,144 @@
+//! The HTTP API for what is known about images: one in full, or all tags of a repository in short.
+
+use std::time::Duration;
+
+use actix_web::http::header::LINK;
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, web};
+use flotilla_raft::{Tag, TagRecord};
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::image_names::NamedImage;
+use crate::http::checked;
+use crate::http::error::{Code, HttpError};
+use crate::http::record::HandlerNotes;
+use crate::http::request::query;
+use crate::http::revision::{answer, at_revision};
+use crate::http::view::{Repository, View};
+use crate::inspection::{Inspection, Listing, PATIENCE, Role, Wanted};
+use crate::node::Node;
+
+/// The most findings and packages in a response.
+const ROWS_MAX: usize = 10_000;
+
+/// The most tags on a page, and how long their signatures may be read.
+const TAGS_MAX: usize = 200;
+const TAGS_WITHIN: Duration = Duration::from_secs(8);
+
+/// Says who signed an image, how it was built, and what its scans and SBOMs contain.
+///
+/// This does not count as a pull, and asks no upstream.
+#[utoipa::path(
+    params(
+        ("image" = String, Query, description = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough"),
+        ("findings" = Option<String>, Query, description = "List up to 10,000 findings with this severity, or this text in their id or package. Empty for all"),
+        ("packages" = Option<String>, Query, description = "List up to 10,000 packages with this text in their name. Empty for all"),
+    ),
+    responses((status = 200, body = Inspection), (status = 404, body = Object, description = "There is no such image")),
+)]
+#[get("/api/v1/inspection")]
+pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let image = NamedImage::in_query(&node, &request).await?;
+    request.extensions_mut().insert(HandlerNotes { also: vec![image.name.to_string()], ..HandlerNotes::default() });
+    let digest = image.digest().await.map_err(|error| freshness.missing(error))?;
+    let [findings, packages] = ["findings", "packages"].map(|name| query(&request, name).map(String::from));
+    let (view, listing) = (View::of(&request)?, Listing { findings, packages, limit: ROWS_MAX });
+    let users = node.running.users(&view, false).await;
+    let body = node.inspector.examine(&view, PATIENCE, move |examiner| {
+        let mut found =
+            examiner.inspect(&image.repository, (image.tag().as_ref(), digest), Wanted::Newest, &listing)?;
+        users.add_to(&mut found, &image.repository.images().versions_in_pods(digest)?);
+        serde_json::to_vec(&found).map_err(|_| HttpError::internal())
+    });
+    let body = node.oci.lists.share().hold(body.await?)?;
+    Ok(answer(node.consensus.applied_index(), freshness).content_type("application/json").body(body))
+}
+
+/// A page of the tags of a repository.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct DescribedTags {
+    pub(crate) repository: String,
+    pub(crate) tags: Vec<DescribedTag>,
+}
+
+/// A tag with its image.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct DescribedTag {
+    pub(crate) tag: String,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+    /// The size of its blobs for all platforms, in bytes; null if its manifest is very large.
+    pub(crate) bytes: Option<u64>,
+    /// When it was last pushed or moved, in RFC 3339 format.
+    pub(crate) pushed: String,
+    /// Empty for clients that have not logged in.
+    pub(crate) pushed_by: String,
+    /// The signers of this registry who have signed the image.
+    pub(crate) signers: Vec<String>,
+    /// Whether it is signed, in words.
+    pub(crate) signature: String,
+    pub(crate) is_blocked: bool,
+}
+
+/// Lists the tags of a repository by name, with their images and signatures. The tags of attachments are left out.
+#[utoipa::path(
+    params(
+        ("repository" = String, Path, description = "The repository; may contain slashes"),
+        ("after" = Option<String>, Query, description = "Only tags after this one, from a `Link`"),
+    ),
+    responses(
+        (status = 200, body = DescribedTags, description = "`Link` refers to the next page"),
+        (status = 404, description = "The repository does not exist"),
+    )
+)]
+#[get("/api/v1/tags/{repository:.+}")]
+pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let (repository, view) = (Repository::of(&request)?, View::of(&request)?);
+    let after = query(&request, "after").map(|tag| tag.parse::<Tag>()).transpose()?;
+    let freshness = node.catch_up().await?;
+    let read = node.inspector.examine(&view, TAGS_WITHIN, move |examiner| {
+        if !repository.exists()? {
+            return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
+        }
+        let records = repository.tag_records(after.as_ref(), TAGS_MAX)?;
+        let (mut last, mut tags) =
+            (records.last().map(|(tag, _)| tag.clone()).filter(|_| records.len() == TAGS_MAX), Vec::new());
+        for (tag, TagRecord { digest, .. }) in records {
+            if !repository.images().is_attachment_tag(&tag, &digest)? {
+                let found =
+                    examiner.inspect(&repository, (Some(&tag), digest), Wanted::Signatures, &Listing::default())?;
+                tags.push(DescribedTag::of(&tag, found));
+            }
+            if !examiner.has_time() {
+                last = Some(tag);
+                break;
+            }
+        }
+        Ok((DescribedTags { repository: repository.to_string(), tags }, last))
+    });
+    let (page, last) = read.await?;
+    let mut response = at_revision(node.consensus.applied_index(), freshness, &page);
+    if let Some(last) = last {
+        let next = checked(format_args!("</api/v1/tags/{}?after={last}>; rel=\"next\"", page.repository));
+        response.headers_mut().insert(LINK, next);
+    }
+    Ok(response)
+}
+
+impl DescribedTag {
+    fn of(tag: &Tag, found: Inspection) -> Self {
+        let signatures = found.attachments.iter().filter(|one| one.role == Role::Signature && one.about.is_empty());
+        let mut signers = Vec::from_iter(signatures.flat_map(|one| one.signers.clone()));
+        signers.sort();
+        signers.dedup();
+        let words = found.signed().into_iter().next().map(|fact| match fact.assurance.word() {
+            "unverified" => format!("{} (unverified)", fact.brief),
+            _ => fact.brief,
+        });
+        let Inspection { digest, bytes, pushed, pushed_by, blocked, .. } = found;
+        let (tag, signature, is_blocked) = (tag.to_string(), words.unwrap_or_default(), blocked.is_some());
+        Self { tag, digest, bytes, pushed, pushed_by, signers, signature, is_blocked }
+    }
+}

@@ -1,0 +1,185 @@
+//! The HTTP API for promotions, which copy images to other repositories with everything that belongs to them.
+//!
+//! [`plan`] finds the parts of an image and checks everything that can be known beforehand, [`copy`] adds them to the target
+//! without any tag, and then one log entry moves all tags, including those of [`companions`].
+
+mod companions;
+mod copy;
+mod plan;
+
+use std::collections::BTreeSet;
+
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
+use flotilla_raft::json::{Object, objects};
+use flotilla_raft::{Command, Refusal, TagChange};
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use super::documents::refused;
+use crate::audit::abbreviated;
+use crate::http::body::read_body;
+use crate::http::error::HttpError;
+use crate::http::freshness::Freshness;
+use crate::http::record::HandlerNotes;
+use crate::http::revision::at_revision;
+use crate::node::Node;
+use crate::values::name;
+use companions::CompanionTags;
+use plan::{PromotionPlan, Route};
+
+/// The most images and namespaces of one request, and its largest body in bytes.
+const IMAGES_MAX: usize = 100;
+const NAMESPACES_MAX: usize = 20;
+const BODY_MAX: u64 = 256 << 10;
+
+/// The most tags that move together, in one log entry.
+const TAGS_MAX: usize = 1000;
+
+/// How often the tags of signatures are merged if others keep signing in the target.
+const ATTEMPTS: usize = 5;
+
+/// Images to promote together.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Promotions {
+    /// 1 to 100 of them.
+    #[serde(deserialize_with = "objects")]
+    pub(crate) images: Vec<Promotion>,
+    /// Refuse unless new pods in each of these namespaces could run the promoted images.
+    #[serde(default)]
+    pub(crate) admitted_in: Vec<String>,
+}
+
+/// An image, and where to copy it.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Promotion {
+    /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough.
+    pub(crate) source: String,
+    /// `REPOSITORY:TAG`, or a repository to use the tag of the source.
+    pub(crate) target: String,
+}
+
+/// The result of a promotion.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Promoted {
+    /// The revision at which all tags moved.
+    pub(crate) revision: u64,
+    /// In the order of the request.
+    pub(crate) images: Vec<PromotedImage>,
+    /// What was left out, or could not be checked.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// An image in its new place.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct PromotedImage {
+    /// `REPOSITORY:TAG`
+    pub(crate) target: String,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+    /// What the tag pointed at before; null if it is new.
+    #[schema(value_type = Option<String>)]
+    pub(crate) previous: Option<Digest>,
+    /// How many manifests of signatures and other attachments came with it.
+    pub(crate) attachments: u64,
+}
+
+/// Copies images with all platforms and attachments to other repositories, and then moves all their tags at one revision.
+///
+/// After an error, no tag has moved. Repeating the request is safe.
+#[utoipa::path(
+    request_body = Promotions,
+    responses(
+        (status = 200, body = Promoted),
+        (status = 403, description = "A permission, a quota, an immutable tag, a block or a policy forbids it"),
+        (status = 404, description = "A source does not exist"),
+        (status = 409, description = "A source lacks a platform or a layer"),
+    )
+)]
+#[post("/api/v1/promotions")]
+pub(super) async fn promote(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let Object(Promotions { images, admitted_in }) = serde_json::from_slice(&body).map_err(refused)?;
+    if images.is_empty() || images.len() > IMAGES_MAX || admitted_in.len() > NAMESPACES_MAX {
+        return Err(refused(format_args!(
+            "a promotion has 1 to {IMAGES_MAX} images, and up to {NAMESPACES_MAX} namespaces"
+        )));
+    }
+    admitted_in.iter().try_for_each(|namespace| name::check_namespace(namespace)).map_err(refused)?;
+    let also = images.iter().flat_map(|one| [&one.target, &one.source]).map(|name| format!("{name:.400}")).collect();
+    request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
+    node.consensus.read_barrier().await?;
+    let (mut routes, mut targets) = (Vec::new(), BTreeSet::new());
+    for Promotion { source, target } in &images {
+        let route = Route::of(&node, &request, source, target).await?;
+        if !targets.insert(route.to_string()) {
+            return Err(refused(format_args!("{route} is the target of two images")));
+        }
+        routes.push(route);
+    }
+    let (mut plans, mut warnings) = (Vec::new(), Vec::new());
+    for route in routes {
+        let plan = PromotionPlan::of(&node, route, &mut warnings).await?;
+        plan.check_admitted(&node, &request, &admitted_in, &mut warnings).await?;
+        plans.push(plan);
+    }
+    // A search of the audit log for the digest of a bad image must find where it went.
+    let manifests = plans.iter().map(|plan| abbreviated(&plan.digest.to_string()).to_owned()).collect();
+    let also = plans.iter().flat_map(|plan| [plan.route.to_string(), plan.route.source.name.to_string()]).collect();
+    request.extensions_mut().insert(HandlerNotes { also, manifests, ..HandlerNotes::default() });
+    for plan in &plans {
+        copy::copy(&node, plan).await?;
+    }
+    let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
+    let revision = move_tags(&node, &plans, &mut warnings).await?;
+    warnings.dedup();
+    Ok(at_revision(revision, Freshness::Current, &Promoted { revision, images, warnings }))
+}
+
+/// Returns the revision.
+async fn move_tags(node: &Node, plans: &[PromotionPlan], warnings: &mut Vec<String>) -> Result<u64, HttpError> {
+    for _ in 0..ATTEMPTS {
+        node.consensus.read_barrier().await?;
+        let (mut changes, mut companions) = (Vec::new(), CompanionTags::default());
+        for plan in plans {
+            // Copying may have taken a while.
+            plan.check_not_blocked(node)?;
+            companions.add(node, plan).await?;
+            let (repository, tag) = (plan.route.target.name().clone(), plan.route.tag.clone());
+            changes.push(TagChange { repository, tag, digest: Some(plan.digest), condition: None });
+        }
+        changes.extend(companions.changes.into_values());
+        if changes.len() > TAGS_MAX {
+            return Err(refused(format_args!(
+                "with their signatures, these are more than {TAGS_MAX} tags: promote fewer images"
+            )));
+        }
+        let answer = node.consensus.propose(Uuid::new_v4(), Command::MoveTags(changes)).await?;
+        match answer.result {
+            Ok(_) => {
+                warnings.extend(companions.warnings);
+                return Ok(answer.revision);
+            }
+            Err(Refusal::InChange { refusal, .. }) if matches!(*refusal, Refusal::ConditionFailed { .. }) => {}
+            Err(Refusal::InChange { refusal, .. }) => return Err(HttpError::from(*refusal).revision(answer.revision)),
+            Err(refusal) => return Err(HttpError::from(refusal).revision(answer.revision)),
+        }
+    }
+    Err(HttpError::unavailable("others keep signing the image in the target; try again"))
+}
+
+impl PromotionPlan {
+    fn result(&self) -> Result<PromotedImage, HttpError> {
+        let previous = self.route.target.tag(&self.route.tag)?.map(|record| record.digest);
+        let attachments = (self.manifests.len() - self.parts.len()) as u64;
+        Ok(PromotedImage { target: self.route.to_string(), digest: self.digest, previous, attachments })
+    }
+}

@@ -1,0 +1,234 @@
+//! What a promotion has to copy, and whether it may.
+
+use std::collections::HashSet;
+use std::fmt;
+
+use actix_web::HttpRequest;
+use actix_web::http::StatusCode;
+use flotilla_raft::{ManifestRecord, Refusal, Tag};
+use flotilla_storage::Digest;
+
+use crate::admission::preview::PlannedImage;
+use crate::api::documents::refused;
+use crate::api::image_names::{NamedImage, denied};
+use crate::documents::access::Permission;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::request::header;
+use crate::http::view::{Repository, View};
+use crate::image::{Gap, ImageGraph, Pointer};
+use crate::node::Node;
+use crate::oci::extract::Reference;
+use crate::values::name;
+
+/// The most manifests of an image with its attachments.
+const MANIFESTS_MAX: usize = ImageGraph::REFERRERS_MAX;
+
+/// Where an image comes from, and where it goes. The client may do that.
+pub(super) struct Route {
+    pub(super) source: NamedImage,
+    pub(super) target: Repository,
+    pub(super) tag: Tag,
+}
+
+impl Route {
+    pub(super) async fn of(node: &Node, request: &HttpRequest, source: &str, target: &str) -> Result<Self, HttpError> {
+        let (source, target) =
+            (NamedImage::of(node, request, source).await?, NamedImage::of(node, request, target).await?);
+        let (view, path) = (View::of(request)?, &target.name.path);
+        if !view.client().may(Permission::Push, Some(target.repository.name())) {
+            return Err(denied(&view, "push", path));
+        }
+        if let Some(advice) = name::without_registry(path).filter(|_| target.has_unknown_host) {
+            return Err(refused(format_args!("{path}: an image can only be promoted within this registry; {advice}")));
+        }
+        node.fetcher.check_push(target.repository.name())?;
+        let tag = target.name.tag.clone().or(source.name.tag.clone()).or(source.tag());
+        match tag.filter(|tag| target.name.digest.is_none() && tag.companion_of().is_none()) {
+            Some(tag) => Ok(Self { source, target: target.repository, tag }),
+            None => Err(refused(format_args!("{}: the target needs an ordinary tag, as in {path}:v1", target.name))),
+        }
+    }
+}
+
+/// The target, as `REPOSITORY:TAG`.
+impl fmt::Display for Route {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}:{}", self.target, self.tag)
+    }
+}
+
+/// An image whose parts are all here.
+pub(super) struct PromotionPlan {
+    pub(super) route: Route,
+    pub(super) digest: Digest,
+    /// Its own manifests.
+    pub(super) parts: HashSet<Digest>,
+    /// Those and the attachments, each before the indexes that list it, and otherwise in the order of their pushes.
+    pub(super) manifests: Vec<(Digest, ManifestRecord)>,
+    /// Whether some attachments are not among them.
+    is_partial: bool,
+}
+
+impl PromotionPlan {
+    pub(super) async fn of(node: &Node, route: Route, warnings: &mut Vec<String>) -> Result<Self, HttpError> {
+        let (source, name) = (route.source.repository.clone(), route.source.name.clone());
+        let reference = match route.source.pointer() {
+            Pointer::Tag(tag) => Reference::Tag(tag),
+            Pointer::Digest(digest) => Reference::Digest(digest),
+            Pointer::Short(_) => Reference::Digest(route.source.digest().await?),
+        };
+        let fetched = node.fetcher.store_whole(source.name(), &reference).await?;
+        let digest = match &fetched {
+            Some((digest, _)) => *digest,
+            None => route.source.digest().await?,
+        };
+        if let Some((_, Some(error))) = fetched {
+            warnings.push(format!("{name} may have further attachments at its upstream: {error}"));
+        }
+        let current = route.target.tag(&route.tag)?.filter(|current| current.digest != digest);
+        if let Some(rule) =
+            node.consensus.rules().immovable(route.target.name(), &route.tag).filter(|_| current.is_some())
+        {
+            let (repository, tag, rule) = (route.target.name().clone(), route.tag.clone(), rule.to_owned());
+            return Err(Refusal::TagImmutable { repository, tag, rule }.into());
+        }
+        let found = blocking_http(move || SourceManifests::of(&source, digest)).await?;
+        let mut plan = Self { route, digest, parts: found.parts, manifests: Vec::new(), is_partial: false };
+        plan.check_not_blocked(node)?;
+        let (mut usable, mut left_out) = (HashSet::new(), 0);
+        for (part, record) in found.manifests {
+            let lack = match &record {
+                _ if node.oci.is_blocked(&part)? => Some("it is blocked".to_owned()),
+                Some(record) => plan.lack(node, part, record, &usable).await?,
+                None => Some(format!("the manifest {part} is not stored here")),
+            };
+            match (lack, record) {
+                (Some(lack), _) if plan.parts.contains(&part) => {
+                    return Err(HttpError::conflict(format!("{name} is incomplete: {lack}. Push all of it first")));
+                }
+                (None, Some(record)) => {
+                    usable.insert(part);
+                    plan.manifests.push((part, record));
+                }
+                _ => left_out += 1,
+            }
+        }
+        if left_out > 0 {
+            plan.is_partial = true;
+            warnings
+                .push(format!("{left_out} of the attachments of {name} are incomplete or blocked, and were left out"));
+        }
+        if found.depends_on_index {
+            warnings.push(format!(
+                "{name} is part of an index whose signatures stay behind: promote the index to keep them"
+            ));
+        }
+        Ok(plan)
+    }
+
+    /// What a manifest lacks. `usable` are the complete ones before it.
+    async fn lack(
+        &self,
+        node: &Node,
+        digest: Digest,
+        record: &ManifestRecord,
+        usable: &HashSet<Digest>,
+    ) -> Result<Option<String>, HttpError> {
+        let source = self.route.source.repository.clone();
+        let mut entries = record.manifests.iter().chain(&record.either);
+        if let Some(entry) =
+            entries.find(|entry| !usable.contains(entry) && !source.link(entry).is_ok_and(|it| it.is_some()))
+        {
+            return Ok(Some(format!("the manifest {entry} is not stored here")));
+        }
+        let parts = blocking_http(move || source.images().parts([digest])).await?;
+        if let Some(Gap::Blob(gap) | Gap::Manifest(gap)) = parts.gaps.first() {
+            return Ok(Some(format!("{gap} is not stored here")));
+        }
+        for part in parts.held {
+            if !node.blobs.is_available(&part).await? {
+                return Err(HttpError::unavailable(format!("no node that holds {part} can be reached")));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn check_not_blocked(&self, node: &Node) -> Result<(), HttpError> {
+        for part in &self.parts {
+            if let Some(refusal) = node.oci.block_refusal(part)? {
+                return Err(forbidden(format!("{}: {refusal}", self.route.source.name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks admission about the target as it will be, so that nothing is copied for an image that is refused.
+    pub(super) async fn check_admitted(
+        &self,
+        node: &Node,
+        request: &HttpRequest,
+        namespaces: &[String],
+        warnings: &mut Vec<String>,
+    ) -> Result<(), HttpError> {
+        let Route { source, target, tag } = &self.route;
+        for namespace in namespaces {
+            if self.is_partial {
+                let message =
+                    format!("some attachments of {} are incomplete, so it cannot be checked: delete them", source.name);
+                return Err(HttpError::conflict(message));
+            }
+            let (source, target, tag) = (source.repository.name().clone(), target.name().clone(), tag.clone());
+            let planned = PlannedImage { source, target, tag, digest: self.digest, time_ms: node.consensus.now_ms() };
+            let host = header(request, "host").unwrap_or("localhost");
+            if let Some(refusal) = node.admission.refusal_of_planned(planned, namespace, host).await? {
+                return Err(forbidden(format!("{} could not run in the namespace {namespace}: {refusal}", self.route)));
+            }
+            if !node.admission.policies().await?.iter().any(|policy| policy.selects(namespace)) {
+                warnings.push(format!("no policy applies to the namespace {namespace}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn forbidden(message: String) -> HttpError {
+    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message)
+}
+
+/// The manifests of an image in its repository.
+struct SourceManifests {
+    parts: HashSet<Digest>,
+    /// In the order of [`PromotionPlan::manifests`].
+    manifests: Vec<(Digest, Option<ManifestRecord>)>,
+    /// Whether only an index that contains it has attachments.
+    depends_on_index: bool,
+}
+
+impl SourceManifests {
+    fn of(source: &Repository, image: Digest) -> Result<Self, HttpError> {
+        let (images, mut all) = (source.images(), Vec::new());
+        for digest in images.whole([image])? {
+            all.push((images.record(&digest)?.map(|record| record.revision), digest));
+        }
+        if all.len() >= MANIFESTS_MAX {
+            return Err(HttpError::conflict(format!(
+                "the image has more than {MANIFESTS_MAX} attachments: delete old ones"
+            )));
+        }
+        all.sort();
+        let (mut open, mut seen) = (Vec::from_iter(all.into_iter().rev().map(|(_, it)| (it, None))), HashSet::new());
+        let mut manifests = Vec::new();
+        while let Some((digest, finished)) = open.pop() {
+            if let Some(record) = finished {
+                manifests.push((digest, record));
+            } else if seen.insert(digest) {
+                let record = images.record(&digest)?;
+                let entries = record.as_ref().map_or(Ok(Vec::new()), |record| images.entries(record))?;
+                open.push((digest, Some(record)));
+                open.extend(entries.into_iter().map(|entry| (entry, None)));
+            }
+        }
+        let depends_on_index = images.attachments(&image)?.is_empty() && !images.signed_containers(image)?.is_empty();
+        Ok(Self { parts: images.digests(image)?.into_iter().collect(), manifests, depends_on_index })
+    }
+}

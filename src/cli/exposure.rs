@@ -1,0 +1,61 @@
+//! `flotilla running --cve` and `--package`: which images that run are affected.
+
+use reqwest::{Method, RequestBuilder};
+
+use super::api::{self, Query};
+use super::image_names::accepted;
+use super::output::table;
+use crate::image::ShortDigest;
+use crate::reports::Question;
+use crate::running::{ExposedImage, Exposure};
+use crate::timestamp::ago;
+
+/// How many of the images without a report are named. The JSON output has all.
+const UNKNOWN_MAX: usize = 20;
+
+/// Asks a node, and prints its answer.
+pub(super) async fn search(query: &Query, question: &Question) -> anyhow::Result<()> {
+    let name = if matches!(question, Question::Package(..)) { "package" } else { "cve" };
+    let fill = |request: RequestBuilder| request.query(&[(name, question.to_string())]).timeout(api::PATIENCE);
+    let found = accepted(query.node.open(Method::GET, "/api/v1/running/search", fill).await?).await?.json().await?;
+    query.show(&found, |found: &Exposure| {
+        let tables = [affected(found), unknown(found)].into_iter().flatten();
+        Vec::from_iter(tables.chain([found.summary(question).join("\n")])).join("\n\n")
+    })
+}
+
+fn name(one: &ExposedImage) -> String {
+    match one.digest.filter(|_| !one.image.contains('@')) {
+        Some(digest) => format!("{}@{}", one.image, ShortDigest::text_of(&digest)),
+        None => one.image.clone(),
+    }
+}
+
+fn affected(found: &Exposure) -> Option<String> {
+    let mut table = table(["image", "package", "severity", "fixed in", "report", "used by"]);
+    for (one, found) in found.affected.iter().flat_map(|one| one.matches.iter().map(move |found| (one, found))) {
+        let by = if found.signers.is_empty() {
+            "unverified".to_owned()
+        } else {
+            format!("by {}", found.signers.join(" and "))
+        };
+        table.add_row([
+            name(one),
+            format!("{} {}", found.package, found.version),
+            found.severity.map_or("-".to_owned(), |severity| severity.to_string()),
+            if found.fixed.is_empty() { "-".to_owned() } else { found.fixed.clone() },
+            format!("{}, {by}", ago(&found.time)),
+            one.used_by.join(", "),
+        ]);
+    }
+    (!table.is_empty()).then(|| table.trim_fmt())
+}
+
+fn unknown(found: &Exposure) -> Option<String> {
+    let mut table = table(["unknown", "why", "used by"]);
+    for one in found.unknown.iter().take(UNKNOWN_MAX) {
+        table.add_row([name(one), one.gap.clone().unwrap_or_default(), one.used_by.join(", ")]);
+    }
+    let more = if found.unknown.len() > UNKNOWN_MAX { "\n … and more; --json lists all" } else { "" };
+    (!table.is_empty()).then(|| table.trim_fmt() + more)
+}

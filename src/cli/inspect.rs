@@ -1,0 +1,137 @@
+//! `flotilla inspect`: what is known about an image.
+
+use std::process::ExitCode;
+
+use bytesize::ByteSize;
+use reqwest::{Method, RequestBuilder};
+
+use super::api::{self, Query};
+use super::image_names::{self, accepted};
+use super::output::{complain, counted, table};
+use crate::image::{ImageName, ShortDigest};
+use crate::inspection::{Fact, Inspection};
+use crate::timestamp::ago;
+
+/// Print who signed an image, how it was built, what its scans found, and where it runs.
+///
+/// `verified` means that a signer of this registry vouches for a statement. Anybody who may push could have made an
+/// `unverified` one. Where the image runs is only shown with the permission `audit`.
+///
+/// Example: `flotilla inspect shop/api:v1.9 --findings critical`
+#[derive(Debug, clap::Args)]
+pub(super) struct Inspect {
+    /// REPOSITORY:TAG, or REPOSITORY@DIGEST with at least 12 digits
+    #[arg(value_parser = image_names::image)]
+    image: ImageName,
+
+    /// List the findings of its scans: all, those of a severity, or those with this text in their id or package
+    #[arg(long, value_name = "TEXT", num_args = 0..=1, default_missing_value = "")]
+    findings: Option<String>,
+
+    /// List its packages: all, or those with this text in their name
+    #[arg(long, value_name = "TEXT", num_args = 0..=1, default_missing_value = "")]
+    packages: Option<String>,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+impl Inspect {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        let lists = [("findings", &self.findings), ("packages", &self.packages)];
+        let mut query = Vec::from_iter(lists.into_iter().filter_map(|(name, text)| Some((name, text.clone()?))));
+        query.push(("image", self.image.to_string()));
+        let found: Inspection = api::run(async {
+            let fill = |request: RequestBuilder| request.query(&query).timeout(api::PATIENCE);
+            Ok(accepted(self.query.node.open(Method::GET, "/api/v1/inspection", fill).await?).await?.json().await?)
+        })?;
+        self.query.show(&found, |found| {
+            let findings = self.findings.as_ref().map(|_| findings(found));
+            let packages = self.packages.as_ref().map(|_| packages(found));
+            let details = if findings.is_none() && packages.is_none() { attachments(found) } else { None };
+            Vec::from_iter([Some(overview(found)), details, findings, packages].into_iter().flatten()).join("\n\n")
+        })?;
+        if found.has_more_findings || found.has_more_packages {
+            complain("warning: there are more rows; name a text to look for");
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn overview(found: &Inspection) -> String {
+    let size = found.bytes.map(|bytes| ByteSize(bytes).to_string());
+    let kind = [found.kind.clone()].into_iter().chain(found.platforms.iter().cloned()).chain(size);
+    let by = if found.pushed_by.is_empty() { String::new() } else { format!(" by {}", found.pushed_by) };
+    let mut rows = vec![
+        ("Image", format!("{}@{}", found.repository, found.digest)),
+        ("Tags", found.tags.join(", ")),
+        ("Kind", Vec::from_iter(kind).join(", ")),
+        ("Description", found.description.clone()),
+        ("Pushed", format!("{}{by}", ago(&found.pushed))),
+    ];
+    rows.retain(|(_, text)| !text.is_empty());
+    let mut previous = "";
+    for Fact { topic, text, time, assurance, .. } in found.facts() {
+        let mark = Some(assurance.word()).filter(|word| !word.is_empty()).map(|word| format!("[{word}] "));
+        let text =
+            Vec::from_iter(Some(text).filter(|text| !text.is_empty()).into_iter().chain(time.as_deref().map(ago)));
+        rows.push((
+            if topic == previous { "" } else { topic },
+            format!("{}{}", mark.unwrap_or_default(), text.join(", ")),
+        ));
+        previous = topic;
+    }
+    Vec::from_iter(rows.iter().map(|(topic, text)| format!("{topic:<13}{text}"))).join("\n")
+}
+
+fn attachments(found: &Inspection) -> Option<String> {
+    let mut table = table(["attachment", "for", "made", "size", "manifest", "author"]);
+    for one in &found.attachments {
+        let place = if one.repository == found.repository { String::new() } else { format!("{}@", one.repository) };
+        let author = one.objection.as_ref().map_or_else(|| one.author(), |reason| format!("does not count: {reason}"));
+        let manifest = format!("{place}{}", ShortDigest::text_of(&one.manifest));
+        table.add_row([&one.title, &one.about, &ago(&one.time), &ByteSize(one.bytes).to_string(), &manifest, &author]);
+    }
+    let older =
+        (found.older_attachments > 0).then(|| format!("\n … and {}", counted(found.older_attachments, "older one")));
+    (!table.is_empty()).then(|| format!("{}{}", table.trim_fmt(), older.unwrap_or_default()))
+}
+
+fn report(is_verified: bool) -> &'static str {
+    if is_verified { "verified" } else { "unverified" }
+}
+
+fn findings(found: &Inspection) -> String {
+    let mut table = table(["severity", "id", "package", "version", "fixed in", "report", "also known as"]);
+    for one in &found.findings {
+        let severity = one.severity.to_string();
+        table.add_row([
+            &*severity,
+            &one.id,
+            &one.package,
+            &one.version,
+            &one.fixed,
+            report(one.is_verified),
+            &one.aliases,
+        ]);
+    }
+    match table.is_empty() {
+        false => table.trim_fmt(),
+        true if found.unscanned.is_empty() && found.unread.is_none() => "No such findings.".to_owned(),
+        true => "The findings are unknown, because there is no complete scan.".to_owned(),
+    }
+}
+
+fn packages(found: &Inspection) -> String {
+    let mut table = table(["package", "version", "type", "report"]);
+    for one in &found.packages {
+        table.add_row([&*one.name, &one.version, &one.kind, report(one.is_verified)]);
+    }
+    match table.is_empty() {
+        false => table.trim_fmt(),
+        true if found.attachments.iter().any(|one| one.packages.is_some()) => {
+            "No report lists such a package.".to_owned()
+        }
+        true => "The packages are unknown, because there is no SBOM.".to_owned(),
+    }
+}

@@ -1,0 +1,73 @@
+//! `flotilla promote`: copies images inside the registry.
+
+use std::process::ExitCode;
+
+use reqwest::Method;
+
+use super::api::{self, Query};
+use super::image_names::{self, accepted};
+use super::input::EXIT_USAGE;
+use super::output::{complain, counted};
+use crate::api::promotions::{Promoted, PromotedImage, Promotion, Promotions};
+use crate::image::{ImageName, ShortDigest};
+use crate::values::name;
+
+/// Copy images to other repositories, with all platforms, signatures and reports.
+///
+/// The registry does the copying. The tags of all images move last, at one revision, or not at all. Signatures that the target
+/// has already are kept. If the command is interrupted, run it again.
+///
+/// Example: `flotilla promote staging/api:v1.9 prod/api:v1.9 staging/web:v1.9 prod/web --admitted-in shop`
+#[derive(Debug, clap::Args)]
+pub(super) struct Promote {
+    /// Pairs of an image and its new name. A source has a tag, or a digest of at least 12 digits. A target without a tag gets
+    /// that of its source
+    #[arg(value_names = ["SOURCE", "TARGET"], required = true, num_args = 2.., value_parser = image_names::image)]
+    images: Vec<ImageName>,
+
+    /// Refuse unless the policies would admit pods with the promoted images in this namespace. May be repeated
+    #[arg(long, value_name = "NAMESPACE", value_parser = |text: &str| name::check_namespace(text).map(|()| text.to_owned()))]
+    admitted_in: Vec<String>,
+
+    #[command(flatten)]
+    query: Query,
+}
+
+impl Promote {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        let (pairs, rest) = self.images.as_chunks::<2>();
+        if let [last] = rest {
+            complain(format_args!("{last} has no target: write SOURCE TARGET for each image"));
+            return Ok(ExitCode::from(EXIT_USAGE));
+        }
+        let images =
+            pairs.iter().map(|[source, target]| Promotion { source: source.to_string(), target: target.to_string() });
+        let body = Promotions { images: images.collect(), admitted_in: self.admitted_in };
+        let done: Promoted = api::run(async {
+            // There is no time limit, because the layers of a cached image may have to be fetched.
+            let response =
+                self.query.node.open(Method::POST, "/api/v1/promotions", |request| request.json(&body)).await?;
+            let is_refused = response.status().is_client_error();
+            let refused = |error: anyhow::Error| {
+                if is_refused { anyhow::anyhow!("{error:#}. No tag was changed") } else { error }
+            };
+            Ok(accepted(response).await.map_err(refused)?.json().await?)
+        })?;
+        done.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+        self.query.show(&done, |done| {
+            let line = |PromotedImage { target, digest, previous, attachments }: &PromotedImage| {
+                let before = previous
+                    .filter(|previous| previous != digest)
+                    .map(|it| format!(" instead of {}", ShortDigest::text_of(&it)));
+                let (digest, attachments) = (ShortDigest::text_of(digest), counted(*attachments, "attachment"));
+                format!(
+                    "{target} now points at {digest}{}, with {attachments} (revision {})",
+                    before.unwrap_or_default(),
+                    done.revision
+                )
+            };
+            Vec::from_iter(done.images.iter().map(line)).join("\n")
+        })?;
+        Ok(ExitCode::SUCCESS)
+    }
+}

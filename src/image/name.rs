@@ -1,0 +1,147 @@
+//! How people name an image of this registry: by a tag, a digest, or the beginning of one.
+
+use std::fmt;
+use std::str::FromStr;
+
+use flotilla_raft::{InvalidName, Tag};
+use flotilla_storage::{Algorithm, Digest};
+
+/// The digits of a digest that the pages show. Fewer are refused.
+const SHORT_DIGITS: usize = 12;
+
+/// The beginning of a digest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ShortDigest {
+    /// The lowest digest that begins like this.
+    lowest: Digest,
+    digits: usize,
+}
+
+impl ShortDigest {
+    /// Reads `sha256:` and at least 12 digits. A whole digest is a beginning, too.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (name, digits) = text.split_once(':')?;
+        let width = 2 * Algorithm::ALL.into_iter().find(|algorithm| algorithm.name() == name)?.size_bytes();
+        let lowest = format!("{name}:{digits:0<width$}").parse().ok().filter(|_| digits.len() >= SHORT_DIGITS)?;
+        Some(Self { lowest, digits: digits.len() })
+    }
+
+    /// The beginning of the keys of all such digests.
+    pub(crate) fn key(&self) -> Vec<u8> {
+        self.lowest.to_key().into_iter().take(1 + self.digits / 2).collect()
+    }
+
+    pub(crate) fn begins(&self, digest: &Digest) -> bool {
+        digest.to_string().starts_with(&self.to_string())
+    }
+
+    /// A digest as the pages show it.
+    pub(crate) fn text_of(digest: &Digest) -> String {
+        Self { lowest: *digest, digits: SHORT_DIGITS }.to_string()
+    }
+}
+
+impl fmt::Display for ShortDigest {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}:{:.*}", self.lowest.algorithm().name(), self.digits, self.lowest.hex().to_string())
+    }
+}
+
+/// An image within a repository.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Pointer {
+    Tag(Tag),
+    Digest(Digest),
+    Short(ShortDigest),
+}
+
+impl FromStr for Pointer {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if !text.contains(':') {
+            return text.parse().map(Self::Tag).map_err(|invalid: InvalidName| invalid.to_string());
+        }
+        let read = text.parse().map(Self::Digest).ok().or_else(|| ShortDigest::parse(text).map(Self::Short));
+        read.ok_or_else(|| format!("a digest is sha256: and {SHORT_DIGITS} to 64 hexadecimal digits in lower case"))
+    }
+}
+
+impl fmt::Display for Pointer {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tag(tag) => tag.fmt(out),
+            Self::Digest(digest) => digest.fmt(out),
+            Self::Short(short) => short.fmt(out),
+        }
+    }
+}
+
+/// `PATH`, `PATH:TAG`, `PATH@DIGEST` or `PATH:TAG@DIGEST`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ImageName {
+    /// A repository, perhaps after the name of a registry. It has not been checked.
+    pub(crate) path: String,
+    pub(crate) tag: Option<Tag>,
+    /// Never a tag.
+    pub(crate) digest: Option<Pointer>,
+}
+
+impl ImageName {
+    /// What it points at. The digest counts, if there is one.
+    pub(crate) fn pointer(&self) -> Option<Pointer> {
+        self.digest.clone().or(self.tag.clone().map(Pointer::Tag))
+    }
+}
+
+impl FromStr for ImageName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
+        // As in the status of a pod, which may lack the algorithm.
+        let digest = digest.map(|it| if it.contains(':') { it.parse() } else { format!("sha256:{it}").parse() });
+        let (path, tag) = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unzip();
+        let path = path.unwrap_or(name);
+        if path.is_empty() || path == "sha256" || path.ends_with(":sha256") || path.ends_with("/sha256") {
+            return Err("write a digest after its repository, as in team/app@sha256:0123456789ab".to_owned());
+        }
+        let tag = tag.map(str::parse).transpose().map_err(|invalid: InvalidName| invalid.to_string())?;
+        Ok(Self { path: path.to_owned(), tag, digest: digest.transpose()? })
+    }
+}
+
+impl fmt::Display for ImageName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.path)?;
+        self.tag.iter().try_for_each(|tag| write!(out, ":{tag}"))?;
+        self.digest.iter().try_for_each(|digest| write!(out, "@{digest}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_written_as_it_was_read() {
+        let whole = format!("app@{}", Digest::of(Algorithm::Sha256, b""));
+        for text in ["app", "team/app:v1", "r.example:5000/app", "r.example:5000/app:v1@sha256:0123456789abc", &whole] {
+            assert_eq!(text.parse::<ImageName>().unwrap().to_string(), text);
+        }
+        for odd in
+            ["app@sha256:0123", "app@v1", "app:sha256:0123456789ab", "sha256:0123456789ab", "app:", "@", "a@sha256:é"]
+        {
+            assert!(odd.parse::<ImageName>().is_err(), "{odd}");
+        }
+    }
+
+    #[test]
+    fn a_short_digest_begins_only_its_own() {
+        let digest = Digest::of(Algorithm::Sha256, b"");
+        let short = ShortDigest::parse("sha256:e3b0c44298fc1").unwrap();
+        assert!(short.begins(&digest) && digest.to_key().starts_with(&short.key()));
+        assert!(!ShortDigest::parse("sha256:e3b0c44298fc2").unwrap().begins(&digest));
+        assert_eq!(ShortDigest::text_of(&digest), "sha256:e3b0c44298fc");
+    }
+}

@@ -1,0 +1,146 @@
+//! Reads manifests and reports, within the memory and the time of a request.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Examiner, ReportKey, Unread};
+use crate::http::error::{Code, HttpError};
+use crate::http::memory::Share;
+use crate::http::view::Repository;
+use crate::image::{Descriptor, Manifest};
+use crate::reports::{self, Question, Report, ReportSummary, Tables};
+use crate::signatures::formats::{Format, Layer, SIZE_MAX, payload};
+use crate::signatures::search::Files;
+
+/// The memory for parsing a manifest or a configuration, and a report, as a multiple of its size.
+pub(super) const DOCUMENT_MEMORY: usize = 12;
+const REPORT_MEMORY: usize = 4;
+
+/// The most rows of one report that answer a question.
+const ANSWERS_MAX: usize = 100;
+
+impl Files for Examiner {
+    fn read(&self, digest: &Digest, size: u64, factor: usize) -> Result<(Bytes, Share), String> {
+        let read = async {
+            let memory = self.shared.memory.wait(usize::try_from(size).unwrap_or(usize::MAX).saturating_mul(factor));
+            let memory = memory.await?;
+            Ok((self.shared.oci.read_file(digest, size).await?, memory))
+        };
+        // A timeout polls once, which would begin every read.
+        let read = (Instant::now() < self.deadline)
+            .then(|| self.runtime.block_on(async { timeout_at(self.deadline, read).await }));
+        read.and_then(Result::ok).ok_or_else(|| Unread::late().0)?.map_err(|error: HttpError| error.message())
+    }
+}
+
+impl Examiner {
+    fn with_content<T>(
+        &self,
+        digest: &Digest,
+        size: u64,
+        factor: usize,
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, Unread> {
+        if let Some(body) = self.registry().body(digest)? {
+            return Ok(read(&body));
+        }
+        let (body, _memory) = self.read(digest, size, factor).map_err(Unread)?;
+        Ok(read(&body))
+    }
+
+    /// A manifest; `None` if the repository does not have it.
+    pub(super) fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Manifest>, Unread> {
+        let record = self.registry().manifest(repository, digest)?;
+        record.map(|record| self.with_content(digest, record.size, DOCUMENT_MEMORY, Manifest::read)).transpose()
+    }
+
+    /// What `read` makes of a blob; `None` if it has more than `limit` bytes.
+    pub(super) fn with_blob<T>(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        (limit, factor): (u64, usize),
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>, Unread> {
+        let size = self.size(repository, digest)?;
+        (size <= limit).then(|| self.with_content(digest, size, factor, read)).transpose()
+    }
+
+    /// A manifest may name blobs of other repositories, so this comes before any remembered result.
+    fn size(&self, repository: &RepositoryName, blob: &Digest) -> Result<u64, Unread> {
+        let link = self.registry().link(repository, blob)?;
+        Ok(link.ok_or_else(|| Unread(format!("the blob {blob} is not stored here")))?.size)
+    }
+
+    fn report(&self, repository: &RepositoryName, (digest, format): ReportKey) -> Result<Report, Unread> {
+        // Only what is signed counts: anybody can add fields beside the payload of an envelope.
+        let read = |content: &[u8]| match format {
+            Some(format) => reports::read(&payload(format, content).unwrap_or_default()),
+            None => reports::read(content),
+        };
+        Ok(self.with_blob(repository, &digest, (SIZE_MAX, REPORT_MEMORY), read)?.unwrap_or_default())
+    }
+
+    /// What the report in a layer says, in short.
+    pub(super) fn summary(
+        &self,
+        repository: &RepositoryName,
+        layer: &Descriptor,
+    ) -> Result<Arc<ReportSummary>, Unread> {
+        self.size(repository, &layer.digest)?;
+        let key = key_of(layer);
+        self.shared.summaries.get(&key, || {
+            let Report { summary, tables } = self.report(repository, key)?;
+            let build = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
+            let (bytes, table_bytes) = (build + summary.statement_type.len() + summary.tool.len(), tables.bytes());
+            self.shared.tables.put(key, tables, table_bytes);
+            Ok((summary, bytes))
+        })
+    }
+
+    /// The tables of a layer whose [summary](Examiner::summary) has been read.
+    pub(super) fn tables(&self, repository: &RepositoryName, layer: &Descriptor) -> Result<Arc<Tables>, Unread> {
+        let key = key_of(layer);
+        self.shared.tables.get(&key, || Ok(with_size(self.report(repository, key)?.tables)))
+    }
+
+    /// Those of their rows that answer a question.
+    pub(super) fn rows_for(
+        &self,
+        repository: &RepositoryName,
+        layer: &Descriptor,
+        question: &Question,
+    ) -> Result<Arc<Tables>, Unread> {
+        let answer = || Ok(with_size(self.tables(repository, layer)?.answer(question, ANSWERS_MAX)));
+        self.shared.answers.get(&(key_of(layer), question.clone()), answer)
+    }
+
+    /// The predicate of the statement in a blob, which may be in an envelope or a bundle.
+    ///
+    /// # Errors
+    /// 404 if it has none, 503 if it cannot be read.
+    pub(crate) fn predicate(&self, repository: &Repository, blob: &Digest) -> Result<Bytes, HttpError> {
+        let read = |content: &[u8]| {
+            let statement = [Format::Bundle, Format::Envelope].into_iter().find_map(|format| payload(format, content));
+            reports::predicate(statement.as_deref().unwrap_or(content))
+        };
+        let read = self.with_blob(repository.name(), blob, (SIZE_MAX, REPORT_MEMORY), read);
+        let predicate = read.map_err(|Unread(reason)| HttpError::unavailable(reason))?.flatten();
+        let predicate =
+            predicate.ok_or_else(|| HttpError::not_found(Code::BlobUnknown, "this blob is no attestation"))?;
+        self.shared.oci.lists.share().hold(predicate)
+    }
+}
+
+fn key_of(layer: &Descriptor) -> ReportKey {
+    (layer.digest, Layer::of(layer).map(|signed| signed.format()))
+}
+
+fn with_size(tables: Tables) -> (Tables, usize) {
+    let bytes = tables.bytes();
+    (tables, bytes)
+}

@@ -1,0 +1,429 @@
+//! Finds what is attached to one manifest, and who vouches for it.
+//!
+//! Anybody who may push can attach anything, under any label and in any order. So only verified statements end the search for
+//! more of their kind, and only for those that arrived before they were signed: an old scan that is pushed again hides nothing.
+
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+
+use super::{Examiner, Unread};
+use crate::documents::demand::{APPROVAL, short_type};
+use crate::image::{Companion, Descriptor, ImageGraph, Manifest};
+use crate::reports::ReportSummary;
+use crate::signatures::formats::{Layer, SIZE_MAX, hint, is_signed_type};
+use crate::signatures::search::SignatureSearch;
+use crate::signatures::{Statement, Unusable};
+
+/// How many verified statements of one kind are read for each platform.
+const VERIFIED_EACH: usize = 4;
+
+/// How many unverified attachments of one manifest are read: of one kind, and in all.
+const UNVERIFIED_EACH: usize = 8;
+const UNVERIFIED_MAX: usize = 64;
+
+/// The most layers of a referrer that are read, and the most earlier versions of cosign's tag for attestations.
+const LAYERS_MAX: usize = 16;
+const VERSIONS_MAX: usize = 16;
+
+/// Which attachments are of interest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    Signatures,
+    /// The newest of each kind.
+    Newest,
+    /// Every referrer, but nothing under a tag.
+    AllReferrers,
+}
+
+/// A signature, a report or another file.
+#[derive(Debug, Clone)]
+pub(super) struct AttachedFile {
+    pub(super) repository: RepositoryName,
+    /// The manifest that contains it.
+    pub(super) manifest: Digest,
+    /// The manifest that it is attached to.
+    pub(super) subject: Digest,
+    /// `None` if its manifest has no layers.
+    pub(super) layer: Option<Descriptor>,
+    pub(super) label: Label,
+    /// When it was here at the latest, in milliseconds since the Unix epoch.
+    pub(super) arrived_ms: u64,
+    pub(super) statement: Option<Arc<Statement>>,
+    /// The signers of its statement, or else of a manifest that contains it.
+    pub(super) signers: Vec<String>,
+    /// Why it does not count.
+    pub(super) objection: Option<String>,
+    pub(super) report: Option<Arc<ReportSummary>>,
+}
+
+impl AttachedFile {
+    pub(super) fn is_verified(&self) -> bool {
+        !self.signers.is_empty()
+    }
+
+    /// Whether it is a valid signature of its subject, by anybody.
+    pub(super) fn is_signature(&self) -> bool {
+        self.objection.is_none() && self.statement.as_ref().is_some_and(|statement| statement.kind == APPROVAL)
+    }
+
+    /// The type of its statement, as far as that is known or claimed.
+    pub(super) fn kind(&self) -> &str {
+        let of_report = self.report.as_ref().map(|report| &report.statement_type).filter(|kind| !kind.is_empty());
+        let known = self.statement.as_ref().map(|statement| &statement.kind).or(of_report);
+        known.or(self.label.hint.as_ref()).map_or("", String::as_str)
+    }
+
+    /// When it was made, in milliseconds since the Unix epoch. Nothing is newer than its arrival.
+    pub(super) fn time_ms(&self) -> u64 {
+        let (statement, report) = (self.statement.as_deref(), self.report.as_deref());
+        let written = statement.and_then(|it| it.time_ms).or(report.and_then(|it| it.made_ms));
+        written.or(statement.and_then(Statement::made_ms)).unwrap_or(u64::MAX).min(self.arrived_ms)
+    }
+}
+
+/// What an attachment says about itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Label {
+    /// Its artifact type, or the media type of its layer.
+    pub(super) media_type: String,
+    hint: Option<String>,
+}
+
+impl Label {
+    fn new(media_type: &str, hint: Option<&String>) -> Self {
+        const LABEL_MAX: usize = 256;
+        let cut = |text: &str| String::from_iter(text.chars().take(LABEL_MAX));
+        Self { media_type: cut(media_type), hint: hint.map(|hint| cut(hint)) }
+    }
+}
+
+/// The result of some searches.
+#[derive(Debug, Default)]
+pub(super) struct SearchResult {
+    pub(super) files: Vec<AttachedFile>,
+    /// How many were left out because there are newer ones.
+    pub(super) older: u64,
+    /// Why something may be missing.
+    pub(super) unread: Option<String>,
+    /// The manifests that have been read, each after its subject.
+    seen: HashSet<(RepositoryName, Digest, Digest)>,
+}
+
+impl SearchResult {
+    pub(super) fn note<T>(&mut self, read: Result<T, Unread>) -> Option<T> {
+        read.map_err(|Unread(reason)| _ = self.unread.get_or_insert(reason)).ok()
+    }
+}
+
+/// What has been found under one label.
+#[derive(Default)]
+struct Tally {
+    /// When the verified ones were made.
+    verified_ms: Vec<u64>,
+    unverified: usize,
+}
+
+/// A search for the attachments of one manifest in one repository.
+pub(super) struct Search<'a> {
+    examiner: &'a Examiner,
+    repository: &'a RepositoryName,
+    subject: Digest,
+    wanted: Wanted,
+    /// How many verified and unverified ones of each kind are enough.
+    enough: [usize; 2],
+    tallies: HashMap<Label, Tally>,
+    found: Vec<AttachedFile>,
+    unverified: usize,
+    result: &'a mut SearchResult,
+}
+
+impl<'a> Search<'a> {
+    /// `platforms` is the number of images in the subject.
+    pub(super) fn new(
+        examiner: &'a Examiner,
+        (repository, subject): (&'a RepositoryName, Digest),
+        wanted: Wanted,
+        platforms: usize,
+        result: &'a mut SearchResult,
+    ) -> Self {
+        let verified = if wanted == Wanted::AllReferrers { usize::MAX } else { VERIFIED_EACH * platforms.max(1) };
+        let (enough, tallies) = ([verified, verified.max(UNVERIFIED_EACH)], HashMap::new());
+        Self { examiner, repository, subject, wanted, enough, tallies, found: Vec::new(), unverified: 0, result }
+    }
+
+    /// Adds the referrers, and what is under cosign's tags.
+    pub(super) fn run(mut self) {
+        // The tags first: however many referrers there are, they cannot use up the time.
+        let searched = self.add_companions().and_then(|()| self.add_referrers());
+        self.result.note(searched);
+        self.finish();
+    }
+
+    /// Adds BuildKit's attestation. Those who have signed its index vouch for it.
+    pub(super) fn run_on(mut self, attestation: Digest, mut signers: Vec<String>) {
+        let searched = self.approvers(&attestation).and_then(|own| {
+            signers.extend(own);
+            signers.sort();
+            signers.dedup();
+            self.add_manifest(attestation, &Label::default(), &signers)
+        });
+        self.result.note(searched);
+        self.finish();
+    }
+
+    fn images(&self) -> ImageGraph<'a> {
+        ImageGraph::new(self.examiner.registry(), self.repository)
+    }
+
+    fn signatures(&self) -> SignatureSearch<'a> {
+        let Self { examiner, repository, .. } = *self;
+        let (registry, signers, verified) = (examiner.registry(), &examiner.signers, &examiner.shared.verified);
+        SignatureSearch { registry, revision: u64::MAX, signers, verified, files: examiner, repository }
+    }
+
+    fn add_referrers(&mut self) -> Result<(), Unread> {
+        let images = self.images();
+        let mut listed = images.referrers(&self.subject, |digest, referrer| {
+            let hint = hint(referrer.annotations.iter().map(|(name, value)| (name, value)));
+            (digest, Label::new(referrer.artifact_type.as_deref().unwrap_or_default(), hint))
+        })?;
+        if listed.len() >= ImageGraph::REFERRERS_MAX {
+            self.result.note::<()>(Err(Unread(format!("it has more than {} attachments", listed.len() - 1))));
+        }
+        let index =
+            images.companion(&self.subject, Companion::Referrers)?.filter(|_| self.wanted != Wanted::AllReferrers);
+        if let Some(index) = index.map(|index| images.record(&index)).transpose()?.flatten() {
+            let known: HashSet<Digest> = listed.iter().map(|(digest, _)| *digest).collect();
+            let others = images.entries(&index)?.into_iter().filter(|entry| !known.contains(entry));
+            // The tag of an image can look like this one. Admission reads such entries, too, but only their signatures.
+            let is_signed = |entry: &Digest| {
+                let manifest = self.examiner.manifest(self.repository, entry).ok().flatten().unwrap_or_default();
+                manifest.layers.iter().any(|layer| Layer::of(layer).is_some())
+            };
+            listed.extend(others.take(LAYERS_MAX).filter(is_signed).map(|entry| (entry, Label::default())));
+        }
+        let mut newest = Vec::new();
+        for (digest, label) in listed.into_iter().filter(|(_, label)| self.is_wanted(label)) {
+            newest.extend(images.record(&digest)?.map(|record| (record.revision, record.time_ms, digest, label)));
+        }
+        newest.sort_by_key(|(revision, ..)| Reverse(*revision));
+        for (_, arrived_ms, digest, label) in newest {
+            let may_be_signed = is_signed_type(Some(&label.media_type)) != Some(false);
+            if self.skips(&label, arrived_ms, true) {
+                continue;
+            }
+            let signers = self.approvers(&digest)?;
+            if !self.skips(&label, arrived_ms, may_be_signed || !signers.is_empty()) {
+                self.add_manifest(digest, &label, &signers)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_wanted(&self, label: &Label) -> bool {
+        self.wanted != Wanted::Signatures
+            || (label.hint.as_ref().is_none_or(|hint| hint == APPROVAL)
+                && is_signed_type(Some(&label.media_type)) != Some(false))
+    }
+
+    /// Whether enough newer ones have been found.
+    fn skips(&mut self, label: &Label, arrived_ms: u64, may_be_verified: bool) -> bool {
+        let Some(tally) = self.tallies.get(label) else { return false };
+        let is_outdated = self.wanted != Wanted::AllReferrers
+            && tally.verified_ms.iter().filter(|made_ms| **made_ms > arrived_ms).nth(self.enough[0] - 1).is_some();
+        let cannot_count = !may_be_verified || self.examiner.signers.is_empty();
+        let skips = is_outdated || (cannot_count && tally.unverified >= self.enough[1]);
+        self.result.older += u64::from(skips);
+        skips
+    }
+
+    /// The signers who have signed an attachment as they would sign an image.
+    fn approvers(&self, manifest: &Digest) -> Result<Vec<String>, Unread> {
+        let mut signers = Vec::new();
+        // Without a subject, it could be listed for any image.
+        if !self.examiner.signers.is_empty()
+            && self.wanted != Wanted::Signatures
+            && self.images().subject_of(manifest)? == Some(self.subject)
+        {
+            self.signatures().any(manifest, APPROVAL, |attached| {
+                let statement =
+                    attached.statement.ok().filter(|it| it.kind == APPROVAL && it.subjects.contains(manifest));
+                signers.extend(statement.iter().flat_map(|statement| statement.signers.clone()));
+                !signers.is_empty()
+            })?;
+        }
+        Ok(signers)
+    }
+
+    /// A manifest with the time of its arrival; `None` if it is missing, withheld from the client, or has been read.
+    fn open(&mut self, digest: Digest) -> Result<Option<(Manifest, u64)>, Unread> {
+        self.examiner.check_time()?;
+        let is_withheld = self.examiner.view.as_ref().map_or(Ok(false), |view| view.withholds(&digest))?;
+        if is_withheld || !self.result.seen.insert((self.repository.clone(), self.subject, digest)) {
+            return Ok(None);
+        }
+        let manifest = self.result.note(self.examiner.manifest(self.repository, &digest)).flatten();
+        Ok(manifest.zip(self.images().record(&digest)?.map(|record| record.time_ms)))
+    }
+
+    fn add_manifest(&mut self, digest: Digest, label: &Label, signers: &[String]) -> Result<(), Unread> {
+        let Some((manifest, arrived_ms)) = self.open(digest)? else { return Ok(()) };
+        let mut layers = Vec::from_iter(manifest.layers.into_iter().take(LAYERS_MAX).map(Some));
+        if layers.is_empty() {
+            layers.push(None);
+        }
+        for layer in layers {
+            let file = self.examined(digest, layer, label.clone(), arrived_ms, signers)?;
+            self.add(file);
+        }
+        Ok(())
+    }
+
+    fn add_companions(&mut self) -> Result<(), Unread> {
+        let kinds: &[Companion] = match self.wanted {
+            Wanted::Signatures => &[Companion::Signatures],
+            Wanted::Newest => &[Companion::Signatures, Companion::Attestations, Companion::Sbom],
+            Wanted::AllReferrers => &[],
+        };
+        for kind in kinds {
+            if let Some(digest) = self.images().companion(&self.subject, *kind)? {
+                self.add_layers(digest, |_| true)?;
+                if *kind == Companion::Attestations {
+                    self.add_replaced_scan()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whoever may push can replace all attestations under the tag. That must not hide the last verified scan.
+    fn add_replaced_scan(&mut self) -> Result<(), Unread> {
+        let is_scan = |file: &AttachedFile| file.is_verified() && short_type(file.kind()) == "vuln";
+        let tag = Companion::Attestations.tag(&self.subject).filter(|_| !self.examiner.signers.is_empty());
+        let Some(tag) = tag.filter(|_| !self.found.iter().any(is_scan)) else { return Ok(()) };
+        let history = self.examiner.registry().tag_history(self.repository, &tag, None, VERSIONS_MAX)?;
+        for digest in history.into_iter().map_while(|(_, version)| version.digest) {
+            if !self.found.iter().any(is_scan) {
+                self.add_layers(digest, is_scan)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds those layers under one of cosign's tags that `keeps` accepts. The pusher decides their order, but not their age.
+    fn add_layers(&mut self, digest: Digest, keeps: impl Fn(&AttachedFile) -> bool) -> Result<(), Unread> {
+        let Some((manifest, stored_ms)) = self.open(digest)? else { return Ok(()) };
+        let mut layers = Vec::new();
+        for layer in manifest.layers.into_iter().rev() {
+            let link = self.examiner.registry().link(self.repository, &layer.digest)?;
+            // This time begins with the upload, and only grows.
+            let linked_ms = link.map(|link| link.unused_since_ms).filter(|linked_ms| *linked_ms > 0);
+            layers.push((linked_ms.unwrap_or(stored_ms).min(stored_ms), layer));
+        }
+        layers.sort_by_key(|(arrived_ms, _)| Reverse(*arrived_ms));
+        for (arrived_ms, layer) in layers {
+            let label = Label::new(&layer.media_type, hint(&layer.annotations));
+            if !self.skips(&label, arrived_ms, Layer::of(&layer).is_some()) {
+                let file = self.examined(digest, Some(layer), label, arrived_ms, &[])?;
+                if keeps(&file) {
+                    self.add(file);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies a layer, if it is signed.
+    fn examined(
+        &mut self,
+        manifest: Digest,
+        layer: Option<Descriptor>,
+        label: Label,
+        arrived_ms: u64,
+        signers: &[String],
+    ) -> Result<AttachedFile, Unread> {
+        self.examiner.check_time()?;
+        let (mut signers, mut statement, mut objection) = (signers.to_vec(), None, None);
+        match layer.as_ref().and_then(Layer::of).map(|signed| self.signatures().statement(&signed)).transpose()? {
+            None => {}
+            Some(Ok(read)) => {
+                signers.clone_from(&read.signers);
+                objection = (!read.subjects.contains(&self.subject)).then(|| "it is about another image".to_owned());
+                statement = Some(read);
+            }
+            Some(Err(Unusable::Invalid(reason))) => objection = Some(reason),
+            Some(Err(Unusable::Unread(reason))) => {
+                objection = Some(reason.clone());
+                self.result.note::<()>(Err(Unread(reason)));
+            }
+        }
+        if objection.is_some() {
+            signers.clear();
+        }
+        let (repository, subject) = (self.repository.clone(), self.subject);
+        Ok(AttachedFile {
+            repository,
+            manifest,
+            subject,
+            layer,
+            label,
+            arrived_ms,
+            statement,
+            signers,
+            objection,
+            report: None,
+        })
+    }
+
+    fn add(&mut self, file: AttachedFile) {
+        let tally = self.tallies.entry(file.label.clone()).or_default();
+        if file.is_verified() {
+            let is_labelled = file.statement.as_ref().is_none_or(|it| Some(&it.kind) == file.label.hint.as_ref());
+            tally.verified_ms.extend((is_labelled && !file.is_signature()).then(|| file.time_ms()));
+        } else {
+            tally.unverified += 1;
+            self.unverified += 1;
+            // The first under each label stays, because it may be the only report.
+            if self.wanted != Wanted::AllReferrers && self.unverified > UNVERIFIED_MAX && tally.unverified > 1 {
+                self.result.older += 1;
+                return;
+            }
+        }
+        self.found.push(file);
+    }
+
+    /// Keeps the newest statements of each kind, and reads the reports.
+    fn finish(self) {
+        let Self { examiner, mut found, result, wanted, enough, .. } = self;
+        found.sort_by_key(|file| (!file.is_verified(), Reverse(file.time_ms())));
+        let (mut counts, mut unverified) = (HashMap::new(), 0);
+        for mut file in found {
+            let count = counts.entry((file.kind().to_owned(), file.signers.clone())).or_insert(0);
+            *count += usize::from(file.statement.is_some());
+            let is_older = file.statement.is_some() && *count > enough[usize::from(!file.is_verified())];
+            unverified += usize::from(!is_older && !file.is_verified());
+            if is_older || (wanted != Wanted::AllReferrers && unverified > 2 * UNVERIFIED_MAX) {
+                result.older += 1;
+                continue;
+            }
+            let may_be_report = wanted != Wanted::Signatures && file.objection.is_none() && !file.is_signature();
+            match file.layer.as_ref().filter(|_| may_be_report) {
+                Some(layer) if layer.size > SIZE_MAX => {
+                    file.objection = Some(format!("it is larger than {} MiB", SIZE_MAX >> 20));
+                }
+                Some(layer) if layer.media_type.ends_with("gzip") || layer.media_type.ends_with("zstd") => {}
+                Some(layer) => {
+                    let read = examiner.summary(&file.repository, layer);
+                    file.objection = read.as_ref().err().map(|Unread(reason)| reason.clone());
+                    file.report = result.note(read);
+                }
+                None => {}
+            }
+            result.files.push(file);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The findings and packages of a report. Each table is one string, so that those of many images fit into memory.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The most characters of a cell.
+const CELL_MAX: usize = 300;
+
+/// The largest table in bytes, and its most rows.
+const TABLE_MAX: usize = 8 << 20;
+pub(super) const ROWS_MAX: usize = 200_000;
+
+/// How bad a vulnerability is. The worst comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Severity {
+    Critical,
+    High,
+    Medium,
+    Low,
+    Unrated,
+}
+
+impl Severity {
+    pub(crate) const ALL: [Self; 5] = [Self::Critical, Self::High, Self::Medium, Self::Low, Self::Unrated];
+
+    /// Reads the word of any scanner.
+    pub(super) fn of(word: &str) -> Self {
+        match word.trim().to_ascii_lowercase().as_str() {
+            "critical" => Self::Critical,
+            "high" | "important" => Self::High,
+            "medium" | "moderate" => Self::Medium,
+            "low" | "negligible" | "info" | "none" => Self::Low,
+            _ => Self::Unrated,
+        }
+    }
+}
+
+impl fmt::Display for Severity {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(["critical", "high", "medium", "low", "unrated"][*self as usize])
+    }
+}
+
+/// A vulnerability in a package.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Vulnerability<'a> {
+    pub(crate) severity: Severity,
+    pub(crate) id: &'a str,
+    /// Its other ids, separated by commas.
+    pub(crate) aliases: &'a str,
+    pub(crate) package: &'a str,
+    pub(crate) version: &'a str,
+    /// Empty if the report knows no fix.
+    pub(crate) fixed: &'a str,
+}
+
+/// A package in an image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Package<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) version: &'a str,
+    /// Such as `apk` or `npm`.
+    pub(crate) kind: &'a str,
+    /// The source package that it was built from, such as `openssl` for `libssl3`.
+    pub(crate) source: &'a str,
+}
+
+impl<'a> Package<'a> {
+    /// A package with what its [package URL](https://github.com/package-url/purl-spec) says.
+    pub(super) fn new(name: &'a str, version: &'a str, url: &'a str) -> Self {
+        let kind = url.strip_prefix("pkg:").and_then(|rest| rest.split('/').next()).unwrap_or_default();
+        let source = qualifier(url, "upstream").split(['@', '%']).next().unwrap_or_default();
+        Self { name, version, kind, source }
+    }
+}
+
+/// The value of a qualifier in a package URL; empty if it has none.
+pub(super) fn qualifier<'a>(url: &'a str, name: &str) -> &'a str {
+    let mut qualifiers = url.split_once('?').map_or("", |(_, all)| all).split(['&', '#']);
+    qualifiers.find_map(|one| one.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
+}
+
+/// What somebody looks for in reports. Case does not matter.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Question {
+    /// A vulnerability by any of its ids.
+    Vulnerability(String),
+    /// The packages that have this in their name or in that of their source. Their version must begin with the second text.
+    Package(String, String),
+}
+
+impl Question {
+    /// # Errors
+    /// The text cannot be the id of a vulnerability. It would match nothing, and so make every image look clean.
+    pub(crate) fn vulnerability(text: &str) -> Result<Self, String> {
+        // Web pages write ids with other dashes.
+        let id = crate::values::text::bare(text).to_uppercase().replace(['\u{2010}', '\u{2011}', '\u{2013}'], "-");
+        let is_number = |part: &str| part.len() >= 4 && part.bytes().all(|digit| digit.is_ascii_digit());
+        let is_valid = match id.strip_prefix("CVE") {
+            Some(rest) => {
+                matches!(rest.split('-').collect::<Vec<_>>()[..], ["", year, number] if year.len() == 4 && is_number(year) && is_number(number))
+            }
+            None => {
+                id.starts_with(|first: char| first.is_ascii_alphabetic())
+                    && id.contains('-')
+                    && id.chars().all(|letter| letter.is_ascii_alphanumeric() || "-:._".contains(letter))
+            }
+        };
+        if !is_valid || id.len() > CELL_MAX {
+            return Err("expected one id, such as CVE-2026-1234 or GHSA-jfh8-c2jp-5v3q".to_owned());
+        }
+        Ok(Self::Vulnerability(id))
+    }
+
+    /// Reads `NAME` or `NAME@VERSION`.
+    ///
+    /// # Errors
+    /// The text is no such name.
+    pub(crate) fn package(text: &str) -> Result<Self, String> {
+        let text = crate::values::text::bare(text).to_lowercase();
+        if text.is_empty()
+            || text.len() > CELL_MAX
+            || text.starts_with("pkg:")
+            || text.contains(['*', '=', ',', '<', '>'])
+        {
+            return Err("expected a part of a package's name, such as openssl, or NAME@VERSION".to_owned());
+        }
+        // The names of npm's packages can begin with this sign.
+        let (name, version) = text.rsplit_once('@').filter(|(name, _)| !name.is_empty()).unwrap_or((&text, ""));
+        Ok(Self::Package(name.to_owned(), version.trim_start_matches('v').to_owned()))
+    }
+
+    fn names(&self, name: &str, version: &str) -> bool {
+        let Self::Package(wanted, beginning) = self else { return false };
+        // Distributions write an epoch before the version, and Go a letter.
+        let plain = version.split_once(':').map_or(version, |(_, rest)| rest).trim_start_matches(['v', 'g', 'o']);
+        contains(name, wanted) && [version, plain].iter().any(|it| it.to_lowercase().starts_with(beginning.as_str()))
+    }
+}
+
+impl fmt::Display for Question {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Vulnerability(id) => out.write_str(id),
+            Self::Package(name, version) if version.is_empty() => out.write_str(name),
+            Self::Package(name, version) => write!(out, "{name}@{version}"),
+        }
+    }
+}
+
+fn contains(text: &str, lower_case: &str) -> bool {
+    text.to_lowercase().contains(lower_case)
+}
+
+/// The findings and packages of a report, each sorted and without duplicates.
+#[derive(Debug, Default)]
+pub(crate) struct Tables {
+    findings: Table<6>,
+    packages: Table<4>,
+}
+
+impl Tables {
+    /// Its findings, the worst first.
+    pub(crate) fn findings(&self) -> impl Iterator<Item = Vulnerability<'_>> {
+        self.findings.rows().map(|[rank, id, aliases, package, version, fixed]| {
+            let severity = rank.parse().ok().and_then(|rank: usize| Severity::ALL.get(rank).copied());
+            Vulnerability { severity: severity.unwrap_or(Severity::Unrated), id, aliases, package, version, fixed }
+        })
+    }
+
+    /// Its packages, by name.
+    pub(crate) fn packages(&self) -> impl Iterator<Item = Package<'_>> {
+        self.packages.rows().map(|[name, version, kind, source]| Package { name, version, kind, source })
+    }
+
+    /// The memory that they use, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.findings.text.capacity() + self.packages.text.capacity()
+    }
+
+    /// The first `limit` rows that answer a question. A package that only a finding names is among the packages.
+    pub(crate) fn answer(&self, question: &Question, limit: usize) -> Self {
+        let mut answer = Self::default();
+        if let Question::Vulnerability(wanted) = question {
+            let is_wanted = |one: &Vulnerability<'_>| {
+                one.aliases.split(", ").chain([one.id]).any(|id| id.eq_ignore_ascii_case(wanted))
+            };
+            self.findings().filter(is_wanted).take(limit).for_each(|one| _ = answer.add_finding(one));
+            return answer;
+        }
+        let mut found = Vec::new();
+        let affected = self.findings().map(|one| Package::new(one.package, one.version, ""));
+        for one in self.packages().chain(affected) {
+            if found.len() < limit
+                && [one.name, one.source].iter().any(|name| question.names(name, one.version))
+                && !found.contains(&(one.name, one.version))
+            {
+                found.push((one.name, one.version));
+                answer.add_package(one);
+            }
+        }
+        answer
+    }
+
+    /// Returns false if there is no room.
+    pub(super) fn add_finding(&mut self, one: Vulnerability<'_>) -> bool {
+        let rank = (one.severity as usize).to_string();
+        self.findings.add([&rank, one.id, one.aliases, one.package, one.version, one.fixed])
+    }
+
+    /// Returns false if there is no room.
+    pub(super) fn add_package(&mut self, one: Package<'_>) -> bool {
+        self.packages.add([one.name, one.version, one.kind, one.source])
+    }
+
+    pub(super) fn sort(&mut self) {
+        self.findings.sort();
+        self.packages.sort();
+    }
+}
+
+/// Lines with tabs between their cells.
+#[derive(Debug, Default)]
+struct Table<const N: usize> {
+    text: String,
+    added: usize,
+}
+
+impl<const N: usize> Table<N> {
+    fn add(&mut self, cells: [&str; N]) -> bool {
+        if self.text.len() > TABLE_MAX || self.added == ROWS_MAX {
+            return false;
+        }
+        for cell in cells {
+            self.text.extend(cleaned(cell));
+            self.text.push('\t');
+        }
+        self.text.push('\n');
+        self.added += 1;
+        true
+    }
+
+    fn sort(&mut self) {
+        let mut lines = Vec::from_iter(self.text.split_inclusive('\n'));
+        lines.sort_unstable();
+        lines.dedup();
+        self.text = lines.concat();
+    }
+
+    fn rows(&self) -> impl Iterator<Item = [&str; N]> {
+        self.text.lines().map(|line| {
+            let mut cells = line.split('\t');
+            std::array::from_fn(|_| cells.next().unwrap_or_default())
+        })
+    }
+}
+
+/// The beginning of a foreign text, on one line.
+pub(super) fn cleaned(text: &str) -> impl Iterator<Item = char> {
+    text.trim().chars().take(CELL_MAX).map(|letter| if letter.is_control() { ' ' } else { letter })
+}

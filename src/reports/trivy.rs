@@ -1,0 +1,46 @@
+//! Trivy's own JSON format.
+
+use super::content::Report;
+use super::json::Json;
+use super::tables::{Package, Severity, Vulnerability};
+
+pub(super) fn read(document: Json<'_>, report: &mut Report) {
+    let [created, metadata, results] = document.fields(["CreatedAt", "Metadata", "Results"]);
+    let [os, architecture, variant] = metadata.get("ImageConfig").texts(["os", "architecture", "variant"]);
+    report.summary.format = "Trivy";
+    report.set_tool("trivy");
+    report.set_time(&created.text());
+    report.set_platform(&os, &architecture, &variant);
+    results.each(|result| {
+        let [class, kind, packages, findings] = result.fields(["Class", "Type", "Packages", "Vulnerabilities"]);
+        // Without such a result, Trivy has only looked for secrets or licences, or did not recognise the image.
+        if matches!(&*class.text(), "os-pkgs" | "lang-pkgs") || findings.is_list() {
+            report.mark_as_scan();
+        }
+        report.summary.is_partial |= findings.exists() && !findings.is_list();
+        packages.each(|package| {
+            let [name, version, release, source] = package.texts(["Name", "Version", "Release", "SrcName"]);
+            let version = if release.is_empty() { version } else { format!("{version}-{release}").into() };
+            let source = if source == name { "" } else { &source };
+            report.add_package(Package { name: &name, version: &version, kind: &kind.text(), source });
+        });
+        findings.each(|finding| {
+            let [id, aliases, severity, package, version, fixed] = finding.fields([
+                "VulnerabilityID",
+                "VendorIDs",
+                "Severity",
+                "PkgName",
+                "InstalledVersion",
+                "FixedVersion",
+            ]);
+            report.add_finding(Vulnerability {
+                severity: Severity::of(&severity.text()),
+                id: &id.text(),
+                aliases: &aliases.joined(Json::text),
+                package: &package.text(),
+                version: &version.text(),
+                fixed: &fixed.text(),
+            });
+        });
+    });
+}
