@@ -96,6 +96,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	$(CHAOS) backup --images 10000
 	$(CHAOS) catch-up
 	$(CHAOS) big-blob
+	$(CHAOS) big-model
 	$(CHAOS) no-quorum
 	$(CHAOS) clients --count 200
 	$(CHAOS) fairness
@@ -123,7 +124,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	$(CHAOS) planted $(TARGET_DIR)/flotilla-with-bugs
 
 SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade scaling lost-volume drain power-cut api-server pod-logins \
-	backups documents uninstall manual ipv6 random-user
+	backups documents uninstall models manual ipv6 random-user
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 
 chaos-kubernetes: tools image ## Run the image in a real Kubernetes cluster; part of `make chaos` (SCENARIOS='drain ipv6')

@@ -119,7 +119,7 @@ pub(crate) struct Config {
     pub(crate) max_manifest_size: ByteSize,
 
     /// Maximum size of a blob
-    #[arg(long, value_name = "SIZE", default_value = "64GiB", value_parser = values::size)]
+    #[arg(long, value_name = "SIZE", default_value = "2TiB", value_parser = values::size)]
     #[serde(serialize_with = "values::write_size")]
     pub(crate) max_blob_size: ByteSize,
 

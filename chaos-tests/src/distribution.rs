@@ -11,6 +11,9 @@ use crate::ports;
 use crate::process::Process;
 use crate::wait::until_ok;
 
+/// The user `ci` with the password `secret`.
+pub const HTPASSWD: &str = "ci:$2b$04$FNvZpC8l2gh065UWL398bOHfMmKF.GEo8hWxk2XYKl0Upjmzk14Qi\n";
+
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// A registry that only runs between [`Distribution::start`] and [`Distribution::kill`].

@@ -75,6 +75,11 @@ enum Scenario {
         #[arg(long, default_value_t = 2_048)]
         mib: u64,
     },
+    /// A layer of a model is cached, pulled in parallel ranges and exported while nodes are killed.
+    BigModel {
+        #[arg(long, default_value_t = 5_120)]
+        mib: u64,
+    },
     /// Two of three nodes are down: pulls continue, pushes are refused at once, and the cluster recovers by itself.
     NoQuorum,
     /// Nodes are killed while a client watches: it sees every change once and in order.
@@ -259,6 +264,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
             scenarios::catch_up(CatchUp { writes, snapshot_every, keep }, seed).await
         }
         Scenario::BigBlob { mib } => scenarios::big_blob(mib, seed).await,
+        Scenario::BigModel { mib } => scenarios::big_model(mib, seed).await,
         Scenario::NoQuorum => scenarios::no_quorum(seed).await,
         Scenario::Watch { changes, kills } => scenarios::watch(changes, kills).await,
         Scenario::Races { times } => scenarios::races(times).await,

@@ -137,6 +137,8 @@ upstreams:
   # A Secret of type kubernetes.io/dockerconfigjson with accounts there. Each node has it as
   # /etc/flotilla/upstreams/config.json
   credentials: ""
+  # An image with `cp` and a directory /helpers. The nodes get the static programs docker-credential-NAME in it
+  helperImage: ""
 
 # The registry's documents, as a list or as one text. Each install, upgrade and rollback applies them, and deletes those that are gone.
 # `[]` deletes all that came from here, and null changes nothing. See docs/gitops.md

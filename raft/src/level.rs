@@ -94,6 +94,9 @@ pub const EXCEPTIONS: u32 = 7;
 /// Retention rules can limit the number of scans.
 pub const OLD_SCANS: u32 = 7;
 
+/// An upstream can be below a path of another registry, and can name the hosts of its storage.
+pub const NESTED_UPSTREAMS: u32 = 7;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

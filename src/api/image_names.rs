@@ -28,6 +28,7 @@ pub(super) struct NamedImage {
     pub(super) name: ImageName,
     /// Whether the name seems to begin with a registry that is not known here.
     pub(super) has_unknown_host: bool,
+    is_cached: bool,
 }
 
 impl NamedImage {
@@ -58,7 +59,7 @@ impl NamedImage {
         let repository = found.map_or(literal, Ok).map_err(invalid)?;
         name.path = repository.to_string();
         let repository = view.repository(repository).ok_or_else(|| denied(&view, "pull", &name.path))?;
-        Ok(Self { repository, name, has_unknown_host })
+        Ok(Self { is_cached: node.fetcher.is_cached(repository.name())?, repository, name, has_unknown_host })
     }
 
     /// The image in the query parameter `image`.
@@ -86,8 +87,13 @@ impl NamedImage {
     /// 404 if there is none, 400 if a short digest fits several.
     pub(super) async fn digest(&self) -> Result<Digest, HttpError> {
         let (Self { repository, has_unknown_host, .. }, pointer) = (self.clone(), self.pointer());
+        let is_cached = self.is_cached;
         blocking_http(move || match repository.resolve(&pointer)? {
             Some(digest) => Ok(digest),
+            None if is_cached => {
+                let message = format!("{pointer} is not in the cache {repository} yet: pull it first");
+                Err(HttpError::not_found(Code::ManifestUnknown, message))
+            }
             None if repository.exists()? => {
                 let message = format!(
                     "{repository} has no image {pointer}; `flotilla tag list --long {repository}` lists its images"

@@ -117,7 +117,7 @@ fn findings(found: &Inspection) -> String {
     }
     match table.is_empty() {
         false => table.trim_fmt(),
-        true if found.unscanned.is_empty() && found.unread.is_none() => "No such findings.".to_owned(),
+        true if found.unscanned.is_empty() && found.unread.is_none() => "No findings to show.".to_owned(),
         true => "The findings are unknown, because there is no complete scan.".to_owned(),
     }
 }

@@ -46,7 +46,11 @@ impl Promote {
         let done: Promoted = api::run(async {
             // There is no time limit, because the layers of a cached image may have to be fetched.
             let response =
-                self.query.node.open(Method::POST, "/api/v1/promotions", |request| request.json(&body)).await?;
+                self.query.node.open(Method::POST, "/api/v1/promotions", |request| request.json(&body)).await;
+            let response = response.map_err(|error| match error.is::<api::NoAnswer>() {
+                true => anyhow::anyhow!("{error:#}. All tags have moved or none; it is safe to run this again"),
+                false => error,
+            })?;
             let is_refused = response.status().is_client_error();
             let refused = |error: anyhow::Error| {
                 if is_refused { anyhow::anyhow!("{error:#}. No tag was changed") } else { error }

@@ -13,7 +13,7 @@ use super::alias::{Alias, check_alias};
 use super::stand_ins;
 use super::{authorities, check_time, yaml};
 use crate::values::registry_host::DOCKER_HUB;
-use crate::values::{credentials, duration, text, url};
+use crate::values::{credentials, duration, url};
 
 /// Where Docker Hub serves the images of `docker.io`.
 pub(crate) const DOCKER_HUB_URL: &str = "https://registry-1.docker.io";
@@ -29,10 +29,14 @@ pub(crate) struct Upstream {
     /// The repositories that keep them here: `PATH/**`. Nobody can push to these.
     #[cfg_attr(test, schema(value_type = stand_ins::Prefix))]
     repositories: String,
-    /// The URL of the registry, if it is not `https://REGISTRY`. That of Docker Hub is built in.
+    /// The URL of the registry, if it is not `https://REGISTRY`. That of Docker Hub is built in. With a path, the images
+    /// are below it, as in `https://harbor.example.com/hub`.
     url: Option<String>,
     /// The URL of its login server, if that has a private address on another host.
     login_url: Option<String>,
+    /// The hosts to which it redirects downloads, if they have private addresses. Each may have a port.
+    #[serde(default)]
+    storage_hosts: Vec<String>,
     /// A file on each node in the format of docker's `config.json`, or `env:NAME` for an environment variable with the
     /// same content. Without this, pulls are anonymous.
     #[cfg_attr(test, schema(value_type = Option<String>))]
@@ -79,10 +83,13 @@ impl Upstream {
         if self.login_url.is_some() && self.login_url().is_none() {
             return Err("login_url: expected a URL without a password, such as https://gitlab.example.com".into());
         }
-        match &self.url {
-            Some(url) => url::server(url).map(drop).map_err(|reason| format!("url: {reason}")),
-            None => Ok(()),
+        for host in &self.storage_hosts {
+            url::host(host).map_err(|reason| format!("storage_hosts: {reason}"))?;
         }
+        let Some(url) = &self.url else { return Ok(()) };
+        let (_, folder) = url::registry(url).map_err(|reason| format!("url: {reason}"))?;
+        let is_name = format!("{folder}a").parse::<RepositoryName>().is_ok();
+        is_name.then_some(()).ok_or_else(|| "url: its path must be the beginning of a repository's name".to_owned())
     }
 
     /// All images of the registry at a URL.
@@ -93,6 +100,7 @@ impl Upstream {
             repositories: "**".to_owned(),
             url: Some(url.origin().ascii_serialization()),
             login_url: None,
+            storage_hosts: Vec::new(),
             credentials,
             fresh_for: default_fresh_for(),
             ca: None,
@@ -102,6 +110,9 @@ impl Upstream {
 
     /// The lowest level of the state at which all nodes understand this entry.
     pub(super) fn level(&self) -> u32 {
+        if !self.storage_hosts.is_empty() || self.url.as_ref().is_some_and(|url| url::server(url).is_err()) {
+            return level::NESTED_UPSTREAMS;
+        }
         if self.login_url.is_some() {
             return level::LOGIN_URLS;
         }
@@ -123,13 +134,23 @@ impl Upstream {
         registry_in(&self.images)
     }
 
-    /// Its URL, without a slash at the end.
+    /// Its URL up to `/v2/`, without a slash at the end.
     pub(crate) fn url(&self) -> String {
         match &self.url {
-            Some(url) => text::bare(url).trim_end_matches('/').to_owned(),
+            Some(url) => url::registry(url).map(|(root, _)| root).unwrap_or_default(),
             None if self.registry() == DOCKER_HUB => DOCKER_HUB_URL.to_owned(),
             None => format!("https://{}", self.registry()),
         }
+    }
+
+    /// What precedes the name of each repository there. It is empty, or ends with a slash.
+    pub(crate) fn folder(&self) -> String {
+        self.url.as_ref().and_then(|url| url::registry(url).ok()).map(|(_, folder)| folder).unwrap_or_default()
+    }
+
+    /// The hosts of its storage, each with its port if the settings name one.
+    pub(crate) fn storage(&self) -> impl Iterator<Item = (String, Option<u16>)> {
+        self.storage_hosts.iter().filter_map(|host| url::host(host).ok())
     }
 
     /// The host and port that requests go to. Only credentials for this one are used: whoever may change `url` must not get
@@ -217,6 +238,8 @@ mod tests {
             (r#"{"images": "docker.io", "repositories": "hub/**"}"#, "images: "),
             (r#"{"images": "quay.io/**", "repositories": "quay"}"#, "repositories: "),
             (r#"{"images": "quay.io/**", "repositories": "quay/**", "url": "quay.io"}"#, "url: "),
+            (r#"{"images": "quay.io/**", "repositories": "quay/**", "url": "https://h/A B"}"#, "url: "),
+            (r#"{"images": "quay.io/**", "repositories": "quay/**", "storage_hosts": ["*.corp"]}"#, "storage_hosts: "),
             (r#"{"images": "quay.io/**", "repositories": "quay/**", "login_url": "gitlab"}"#, "login_url: "),
             (r#"{"images": "quay.io/**", "repositories": "quay/**", "fresh_for": "0s"}"#, "fresh_for: "),
             (r#"{"images": "quay.io/**", "repositories": "quay/**", "ca": "/etc/ca.crt"}"#, "ca: "),

@@ -202,12 +202,15 @@ fn upstreams(node: &Node) -> impl Iterator<Item = Problem> {
 /// Pulls only read the credentials when an upstream asks for a login, which may be long after they were set.
 fn upstream_credentials(node: &Node) -> Vec<Problem> {
     let upstreams = node.documents.upstreams().all(node.consensus.registry()).unwrap_or_default();
-    let sources = upstreams.iter().filter_map(|upstream| Some((upstream.credentials.as_ref()?, upstream.registry())));
-    let problems = BTreeMap::from_iter(sources).into_iter().filter_map(|(source, registry)| {
-        let message = format!("the credentials for {registry} are unusable: {:#}", credentials::why_unreadable(source)?);
+    let reasons = upstreams.iter().filter_map(|upstream| {
+        let source = upstream.credentials.as_ref()?;
+        Some((source, (upstream.registry(), credentials::why_unreadable(source, &upstream.host())?)))
+    });
+    let problems = BTreeMap::from_iter(reasons).into_iter().map(|(source, (registry, reason))| {
+        let message = format!("the credentials for {registry} are unusable: {reason:#}");
         let remedy = "Provide them on every node, or remove `credentials` from the upstream. Until then, requests that need a \
                       login or a token fail";
-        Some(Problem::new(ProblemKind::UpstreamFailing, source.display().to_string(), message, remedy))
+        Problem::new(ProblemKind::UpstreamFailing, source.display().to_string(), message, remedy)
     });
     problems.collect()
 }

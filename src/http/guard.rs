@@ -25,6 +25,7 @@ use super::certificate::PortCertificate;
 use super::connection::Connection;
 use super::direct;
 use super::error::{Code, HttpError};
+use super::locations::Location;
 use super::mirror::Mirror;
 use super::origin::Origins;
 use super::readiness::Readiness;
@@ -341,6 +342,7 @@ pub(crate) async fn guard(
     let origin = guard.origins.allowed(request.headers());
     let (is_head, is_oci) = (request.method() == Method::HEAD, request.path().starts_with("/v2"));
     let names_cluster = request.path() == "/startupz" && guard.access.is_required();
+    let location = route.as_ref().ok().and_then(|route| Location::of(route, &request, || guard.url(&request)));
     let span = tracing::debug_span!("request", method = %request.method(), path = request.uri().path());
 
     let answered = async {
@@ -356,6 +358,9 @@ pub(crate) async fn guard(
 
     if is_head {
         answer = strip_body(answer);
+    }
+    if let Some(location) = location {
+        location.add_to(&mut answer);
     }
     let headers = answer.headers_mut();
     headers.insert(request_id::X_REQUEST_ID, id.clone());

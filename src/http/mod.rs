@@ -9,6 +9,7 @@ pub(crate) mod error;
 pub(crate) mod freshness;
 pub(crate) mod guard;
 pub(crate) mod last_hour;
+mod locations;
 pub(crate) mod memory;
 mod mirror;
 mod origin;

@@ -1,7 +1,8 @@
 //! The attachments of a whole image: which platforms each describes, and which reports count.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
@@ -100,6 +101,19 @@ impl Examiner {
         }
         placed.extend(result.files.drain(..).map(|file| place_by_subject(file, &own)));
         placed.retain(|one| !containers.contains(&one.file.subject) || one.platforms.iter().any(is_own));
+        for PlacedFile { file, platforms, .. } in &mut placed {
+            let named = file.report.as_ref().map_or(&[][..], |report| &report.image);
+            let is_named = |digest: &Digest| named.contains(digest);
+            let has_config = |part: &Digest| {
+                let record = repository.and_then(|repository| self.registry().manifest(repository, part).ok()?);
+                record.is_some_and(|record| record.blobs.iter().any(is_named))
+            };
+            let mut manifests =
+                [&file.subject, &image].into_iter().chain(&containers).chain(&own.indexes).chain(&*platforms);
+            if !named.is_empty() && !manifests.any(is_named) && !platforms.iter().any(has_config) {
+                file.objection.get_or_insert_with(|| "it describes another image".to_owned());
+            }
+        }
         placed.sort_by_key(|one| Reverse((one.file.time_ms(), one.file.arrived_ms)));
         mark_current(&mut placed, |report| report.findings.is_some(), |one| one.has_current_findings = true);
         mark_current(&mut placed, |report| report.packages.is_some(), |one| one.has_current_packages = true);
@@ -126,19 +140,26 @@ fn place(mut file: AttachedFile, platforms: &[(Digest, Option<Platform>)]) -> Pl
     PlacedFile { file, platforms, has_current_findings: false, has_current_packages: false }
 }
 
-/// Marks the newest report of each tool and signer for each platform. An unverified one is also replaced by a newer verified
-/// one, but never the other way round. `newest_first` is sorted by time.
+/// Marks the newest report of each tool, signer and type for each platform: a search for secrets looks like a clean scan, but
+/// has a type of its own. An unverified one is also replaced by a newer verified one, but never the other way round.
+/// `newest_first` is sorted by time.
 fn mark_current(newest_first: &mut [PlacedFile], has: impl Fn(&ReportSummary) -> bool, mark: impl Fn(&mut PlacedFile)) {
-    let mut seen = HashSet::new();
+    let (mut newest, mut verified) = (HashMap::new(), HashSet::new());
     for one in newest_first.iter_mut().filter(|one| one.file.objection.is_none()) {
         let Some(report) = one.file.report.clone().filter(|report| has(report)) else { continue };
-        let key = |signers: &[String]| (one.platforms.clone(), report.tool.clone(), signers.to_vec());
-        let (own, unverified, manifest) = (key(&one.file.signers), key(&[]), one.file.manifest);
-        // BuildKit writes an SBOM for each stage of a build, all in one manifest.
-        let is_together = one.file.statement.is_none() && seen.contains(&(own.clone(), Some(manifest)));
-        if is_together || !seen.contains(&(own.clone(), None)) {
+        let (file, examined) = (&one.file, (one.platforms.clone(), report.tool.clone()));
+        let kind = if file.kind().is_empty() { &file.label.media_type } else { file.kind() };
+        let is_first = match newest.entry((examined.clone(), file.signers.clone(), kind.to_owned())) {
+            // BuildKit writes an SBOM for each stage of a build, all in one manifest.
+            Entry::Occupied(newer) => file.statement.is_none() && *newer.get() == file.manifest,
+            Entry::Vacant(free) => {
+                free.insert(file.manifest);
+                true
+            }
+        };
+        if is_first && (file.is_verified() || !verified.contains(&examined)) {
+            verified.extend(file.is_verified().then_some(examined));
             mark(one);
-            seen.extend([(unverified, None), (own.clone(), None), (own, Some(manifest))]);
         }
     }
 }

@@ -144,8 +144,7 @@ impl Examiner {
         let (mut blocked, mut pulled_ms) = (None, None);
         for part in repository.images().digests(digest)? {
             let refusal = self.shared.oci.block_refusal(&part)?;
-            let of_part =
-                |refusal| if part == digest { refusal } else { format!("for one of its platforms, {refusal}") };
+            let of_part = |refusal| if part == digest { refusal } else { format!("{refusal} (one of its platforms)") };
             blocked = blocked.or(refusal.map(of_part));
             let noted_ms = self.shared.upkeep.pulls().has(name, &part).then(|| self.shared.consensus.now_ms());
             pulled_ms = pulled_ms.max(noted_ms).max(registry.pulled_ms(name, &part)?);
@@ -238,6 +237,11 @@ fn named(file: &AttachedFile) -> (Role, String) {
         _ if report.format == "SLSA" => (Role::Provenance, "Provenance (SLSA)".to_owned()),
         kind if kind == APPROVAL || (kind.is_empty() && is_signed) => (Role::Signature, "Signature".to_owned()),
         kind if kind == "vuln" || report.format == "Trivy" => (Role::Scan, "Scan without a readable result".to_owned()),
+        "" if report.format.is_empty()
+            && [file.label.media_type.as_str(), name.unwrap_or_default()].into_iter().any(names_scan) =>
+        {
+            (Role::Scan, "Scan without a readable result".to_owned())
+        }
         "" => {
             let of_layer = file.layer.as_ref().map(|layer| layer.media_type.as_str()).unwrap_or("Attachment");
             let kind = if file.label.media_type.is_empty() { of_layer } else { &file.label.media_type };
@@ -245,4 +249,10 @@ fn named(file: &AttachedFile) -> (Role, String) {
         }
         kind => (Role::Other, format!("Attestation ({kind})")),
     }
+}
+
+/// Whether a type or the name of a file suggests a scan.
+fn names_scan(label: &str) -> bool {
+    let is_hint = |word: &str| matches!(word, "trivy" | "grype" | "scan") || word.starts_with("vuln");
+    label.to_lowercase().split(|letter: char| !letter.is_ascii_alphabetic()).any(is_hint)
 }

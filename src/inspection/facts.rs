@@ -69,7 +69,7 @@ impl Attachment {
             (_, false) => format!("in a manifest signed by {signers}"),
             (Some(identity), true) if self.is_certified => format!("by {identity}, who is not a signer here"),
             (Some(identity), true) => format!("by somebody who claims to be {identity}"),
-            (None, true) if self.is_signed => "with a key that is not that of a signer here".to_owned(),
+            (None, true) if self.is_signed => "with an unknown key".to_owned(),
             (None, true) => "not signed".to_owned(),
         }
     }
@@ -215,7 +215,8 @@ impl Inspection {
                 (false, _) => counts.to_string(),
             };
             let worst = Vec::from_iter(counts.each().take(2).map(|(severity, count)| format!("{count} {severity}")));
-            let brief = if counts.each().count() > 2 { format!("{}, …", worst.join(", ")) } else { result.clone() };
+            let brief =
+                if counts.each().count() > 2 { format!("{} and more", worst.join(", ")) } else { result.clone() };
             let text = format!("{result}{} ({})", one.suffix(), one.origin());
             let fact = Fact::new("Scanned", text, format!("{brief}{}", one.suffix()), one.assurance());
             facts.push(Fact { is_alarming: counts.critical + counts.high > 0, ..fact.at(&one.time) });
@@ -233,7 +234,7 @@ impl Inspection {
         if let Some(one) = unreadable.find(is_newer) {
             let reason = one.objection.as_deref().unwrap_or("it has no result that can be read");
             let text = format!("unknown: the last scan does not count, because {reason}");
-            facts.push(Fact::new("Scanned", text, "scan unreadable", Assurance::Missing));
+            facts.push(Fact::new("Scanned", text, "last scan unusable", Assurance::Missing));
         }
         if facts.is_empty() {
             facts.push(self.lack("Scanned", "unknown: no scan is attached", ["not scanned", "scan unknown"]));
@@ -259,8 +260,10 @@ impl Inspection {
     fn listed(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
         // A scan can list all packages, too.
-        let role = if self.valid(Role::Sbom).next().is_some() { Role::Sbom } else { Role::Scan };
-        for one in self.valid(role).filter(|one| one.is_current && one.packages.is_some()) {
+        let is_needed =
+            |scan: &&Attachment| self.valid(Role::Sbom).all(|sbom| sbom.signers.is_empty() && !scan.signers.is_empty());
+        let lists = self.valid(Role::Scan).filter(is_needed).chain(self.valid(Role::Sbom));
+        for one in lists.filter(|one| one.is_current && one.packages.is_some()) {
             let (count, least) = (one.packages.unwrap_or_default(), if one.is_partial { "at least " } else { "" });
             let text = format!(
                 "{least}{count} package{}{} ({})",

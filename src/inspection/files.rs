@@ -96,7 +96,8 @@ impl Examiner {
         self.shared.summaries.get(&key, || {
             let Report { summary, tables } = self.report(repository, key)?;
             let build = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
-            let (bytes, table_bytes) = (build + summary.statement_type.len() + summary.tool.len(), tables.bytes());
+            let named = build + size_of_val(summary.image.as_slice());
+            let (bytes, table_bytes) = (named + summary.statement_type.len() + summary.tool.len(), tables.bytes());
             self.shared.tables.put(key, tables, table_bytes);
             Ok((summary, bytes))
         })

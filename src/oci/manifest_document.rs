@@ -1,7 +1,8 @@
 //! Reads which content a manifest names. The manifest itself is stored exactly as it was pushed.
 //!
 //! Lenient where documents differ in practice (unknown fields, `null` for an empty list). Strict where a wrong reading
-//! would accept a broken image, and where other parsers may read something else ([`unambiguous`]).
+//! would accept a broken image, and where other parsers may read something else ([`unambiguous`]). What other registries
+//! serve may have further flaws that clients overlook ([`Source`]).
 
 mod unambiguous;
 
@@ -10,8 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_raft::json::Object;
 use flotilla_storage::Digest;
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::values::lenient;
 use unambiguous::Flaw;
 
 pub(super) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -51,6 +54,9 @@ const FIELDS: [&str; 11] = [
 /// Types that clients send if they do not know the type of their file. They count as no type.
 const GENERIC: [&str; 3] = ["application/octet-stream", "application/json", "*/*"];
 
+/// The type of objects in S3 that were stored without one.
+const S3_DEFAULT: &str = "binary/octet-stream";
+
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The longest media type, in bytes.
@@ -74,6 +80,16 @@ pub(crate) struct ManifestDocument {
     pub(crate) mentions: Vec<Digest>,
 }
 
+/// Where a document comes from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A client, which can correct it.
+    #[default]
+    Pushed,
+    /// A registry or a backup. Its own `mediaType` counts, and it may lack `schemaVersion`, `config` and sizes.
+    Served,
+}
+
 /// Why a document is refused. Shown after «the manifest is not valid:».
 type Reason = String;
 
@@ -83,10 +99,18 @@ impl ManifestDocument {
     /// # Errors
     /// Why it is not valid.
     pub(crate) fn parse(content_type: Option<&str>, bytes: &[u8]) -> Result<Self, Reason> {
+        Self::parse_from(Source::Pushed, content_type, bytes)
+    }
+
+    /// As [`ManifestDocument::parse`], for a document from any source.
+    pub(crate) fn parse_from(source: Source, content_type: Option<&str>, bytes: &[u8]) -> Result<Self, Reason> {
         let text = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
-        let fields = Fields::parse(text);
+        let fields = Fields::parse(text).map(|fields| Fields { source, ..fields });
         let inner = fields.as_ref().map_or(Ok(None), |fields| read_text("mediaType", fields.media_type))?;
         let outer = content_type.map(without_parameters).filter(|outer| !outer.is_empty() && !GENERIC.contains(outer));
+        // Static file servers and object stores send what they guess.
+        let is_useful = |outer: &&str| inner.is_none() && *outer != S3_DEFAULT && check_media_type(outer).is_ok();
+        let outer = outer.filter(|outer| source == Source::Pushed || is_useful(outer));
         let media_type = match (outer, inner) {
             (Some(outer), Some(inner)) if outer != inner => {
                 return Err(format!("Content-Type is {outer}, but mediaType in the document is {inner}"));
@@ -127,19 +151,21 @@ impl ManifestDocument {
 
     fn image(media_type: String, fields: &Fields<'_>) -> Result<Self, Reason> {
         check_absent("manifests", fields.manifests, "an image manifest")?;
-        let config = fields.config.ok_or("config is missing")?;
-        let config = Descriptor::read("config", config)?;
-        let layers = Descriptor::read_all("layers", fields.layers)?;
-        let local = layers.iter().filter(|layer| !layer.lies_elsewhere()).map(|layer| layer.digest);
-        let blobs = unique(std::iter::once(config.digest).chain(local));
+        let config = fields.descriptor("config", fields.config)?;
+        if config.is_none() && (fields.source == Source::Pushed || fields.layers.is_none()) {
+            return Err("config is missing".into());
+        }
+        let layers = fields.descriptors("layers", fields.layers)?;
+        let local = layers.iter().filter(|layer| !layer.lies_elsewhere());
+        let blobs = unique(config.iter().chain(local).map(|blob| blob.digest));
         let document = Self { media_type, blobs, ..Self::default() };
-        document.referring(fields, config.media_type.filter(|kind| !kind.is_empty()))
+        document.referring(fields, config.and_then(|config| config.media_type).filter(|kind| !kind.is_empty()))
     }
 
     fn index(media_type: String, fields: &Fields<'_>) -> Result<Self, Reason> {
         check_absent("config", fields.config, "an index")?;
         check_absent("layers", fields.layers, "an index")?;
-        let entries = Descriptor::read_all("manifests", Some(fields.manifests.ok_or("manifests is missing")?))?;
+        let entries = fields.descriptors("manifests", Some(fields.manifests.ok_or("manifests is missing")?))?;
         let of = |manifests: bool| {
             unique(entries.iter().filter(|entry| entry.is_manifest() == manifests).map(|entry| entry.digest))
         };
@@ -148,7 +174,8 @@ impl ManifestDocument {
 
     /// Adds the fields that images and indexes share.
     fn referring(self, fields: &Fields<'_>, config_type: Option<String>) -> Result<Self, Reason> {
-        if fields.schema_version.is_none_or(|version| version.get() != "2") {
+        let version = fields.schema_version.map_or("0", RawValue::get);
+        if version != "2" && (fields.source == Source::Pushed || !matches!(version, "0" | "2.0" | "\"2\"")) {
             return Err("schemaVersion is not 2".into());
         }
         self.with_subject(fields, config_type)
@@ -164,8 +191,8 @@ impl ManifestDocument {
                 "the artifact type (or the config's media type) is longer than {MEDIA_TYPE_MAX} bytes"
             ));
         }
-        if let Some(subject) = fields.subject {
-            self.subject = Some(Descriptor::read("subject", subject)?.digest);
+        if let Some(subject) = fields.descriptor("subject", fields.subject)? {
+            self.subject = Some(subject.digest);
             self.annotations = read_annotations(fields.annotations);
         }
         Ok(self)
@@ -215,6 +242,8 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de Raw
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Fields<'a> {
+    #[serde(skip)]
+    source: Source,
     #[serde(borrow)]
     schema_version: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -238,6 +267,39 @@ impl<'a> Fields<'a> {
     fn parse(text: &'a [u8]) -> Result<Self, Reason> {
         let parsed = serde_json::from_slice::<Object<Self>>(text);
         parsed.map(|Object(fields)| fields).map_err(|error| format!("not a JSON object: {error}"))
+    }
+
+    /// Parses the descriptor in the field `at`, if there is one.
+    fn descriptor(&self, at: &str, value: Option<&RawValue>) -> Result<Option<Descriptor>, Reason> {
+        let Some(value) = value else { return Ok(None) };
+        if self.source == Source::Pushed {
+            let Object(descriptor) = read::<Object<Descriptor>>(at, value)?;
+            return if descriptor.size < 0 { Err(format!("{at}: size is negative")) } else { Ok(Some(descriptor)) };
+        }
+        let value: Value = read(at, value)?;
+        // Go writes a descriptor that was never set with empty fields.
+        let Some(digest) = value["digest"].as_str().filter(|digest| !digest.is_empty()) else { return Ok(None) };
+        let urls = value["urls"].as_array().map(|urls| urls.iter().map(Value::to_string).collect());
+        let digest = digest.parse().map_err(|error| format!("{at}: {error}"))?;
+        Ok(Some(Descriptor {
+            media_type: lenient::text(&value, "mediaType").map(str::to_owned),
+            digest,
+            size: 0,
+            urls,
+        }))
+    }
+
+    fn descriptors(&self, at: &str, list: Option<&RawValue>) -> Result<Vec<Descriptor>, Reason> {
+        let entries: Option<Vec<&RawValue>> = list.map(|list| read(at, list)).transpose()?.flatten();
+        let entries = entries.unwrap_or_default();
+        if entries.len() > DESCRIPTORS_MAX {
+            return Err(format!("{at} has more than {DESCRIPTORS_MAX} entries"));
+        }
+        let entry = |(index, entry)| {
+            let at = format!("{at}[{index}]");
+            self.descriptor(&at, Some(entry))?.ok_or_else(|| format!("{at} has no digest"))
+        };
+        entries.into_iter().enumerate().map(entry).collect()
     }
 }
 
@@ -275,20 +337,6 @@ struct Descriptor {
 }
 
 impl Descriptor {
-    fn read(at: &str, value: &RawValue) -> Result<Self, Reason> {
-        let Object(descriptor) = read::<Object<Self>>(at, value)?;
-        if descriptor.size < 0 { Err(format!("{at}: size is negative")) } else { Ok(descriptor) }
-    }
-
-    fn read_all(at: &str, list: Option<&RawValue>) -> Result<Vec<Self>, Reason> {
-        let entries: Option<Vec<&RawValue>> = list.map(|list| read(at, list)).transpose()?.flatten();
-        let entries = entries.unwrap_or_default();
-        if entries.len() > DESCRIPTORS_MAX {
-            return Err(format!("{at} has more than {DESCRIPTORS_MAX} entries"));
-        }
-        entries.iter().enumerate().map(|(index, entry)| Self::read(&format!("{at}[{index}]"), entry)).collect()
-    }
-
     fn lies_elsewhere(&self) -> bool {
         let kind = self.media_type.as_deref().unwrap_or_default();
         self.urls.as_ref().is_some_and(|urls| !urls.is_empty())

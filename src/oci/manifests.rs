@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::content::{self, Content};
 use super::extract::Reference;
-use super::manifest_document::ManifestDocument;
+use super::manifest_document::{ManifestDocument, Source};
 use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
 use super::{blocked, condition, nesting, past};
@@ -145,14 +145,16 @@ pub(crate) async fn put(
         || format!("a manifest may have at most {limit} bytes; an administrator can raise `max_manifest_size`");
     let bytes =
         read_body(request, payload, limit, pause, &mut memory).await.map_err(|error| error.if_too_large(too_large))?;
-    let (digest, document) = examine(oci, &reference, content_type, bytes.clone()).await?;
+    let restore = Restore::of(request)?;
+    let source = restore.map_or(Source::Pushed, |_| Source::Served);
+    let (digest, document) = examine(oci, &reference, source, content_type, bytes.clone()).await?;
 
     let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
     let subject = put.subject;
     nesting::check(request, &put).await?;
     let warning = blocked::warning(oci, &digest, &put.manifests).await?;
     oci.blobs.make_room(&repository, &digest, put.size).await?;
-    let Restore { is_fetched, is_partial } = Restore::of(request)?.unwrap_or_default();
+    let Restore { is_fetched, is_partial } = restore.unwrap_or_default();
     let is_known = Repository::of(request)?.manifest(&digest)?.is_some();
     let stored = propose(oci, put, &bytes, |put| command(oci, put, is_fetched, is_partial)).await?;
     stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
@@ -254,7 +256,7 @@ pub(crate) async fn store(
     bytes: Bytes,
     origin: Origin,
 ) -> Result<(), HttpError> {
-    let (_, document) = examine(oci, &Reference::Digest(digest), media_type, bytes.clone()).await?;
+    let (_, document) = examine(oci, &Reference::Digest(digest), Source::Served, media_type, bytes.clone()).await?;
     let (tags, condition) = tag.map_or((Vec::new(), None), |(tag, condition)| (vec![tag], Some(condition)));
     let put = ManifestPut { tags, condition, ..described(repository, digest, &bytes, document) };
     let stored = propose(oci, put, &bytes, |put| command(oci, put, origin == Origin::Upstream, false)).await?;
@@ -284,6 +286,7 @@ fn tag_parameters(request: &HttpRequest) -> Result<Vec<Tag>, HttpError> {
 async fn examine(
     oci: &Oci,
     reference: &Reference,
+    source: Source,
     content_type: Option<String>,
     bytes: Bytes,
 ) -> Result<(Digest, ManifestDocument), HttpError> {
@@ -300,7 +303,7 @@ async fn examine(
                 format!("the digest does not match: the body has {digest}"),
             ));
         }
-        let document = ManifestDocument::parse(content_type.as_deref(), &bytes).map_err(invalid)?;
+        let document = ManifestDocument::parse_from(source, content_type.as_deref(), &bytes).map_err(invalid)?;
         Ok((digest, document))
     };
     if size <= EXAMINE_INLINE_MAX {

@@ -324,7 +324,7 @@ pub(super) async fn of_repository(
                     Some(reason) => { "Deletes tags that are " (reason) },
                     None => "No rule deletes its tags",
                 }
-                @if let Some(count) = scans { br; "Deletes the scans of an image that are not among its newest " (count) }
+                @if let Some(count) = scans { br; "Number of scans that each image keeps: " (count) }
                 @if let Some(age_ms) = untagged_ms {
                     br; "Deletes images that have had no tag for " (duration(Duration::from_millis(age_ms)))
                 }

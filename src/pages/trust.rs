@@ -65,7 +65,7 @@ pub(super) fn briefs(inspection: &Inspection, now_ms: u64) -> Markup {
     let hidden = scans - facts.iter().filter(|fact| fact.topic == "Scanned").count();
     html! { ul.briefs {
         @for Fact { topic, text, brief, time, assurance, is_alarming } in &facts {
-            li.verified[*assurance == Assurance::Verified].unverified[*assurance == Assurance::Unverified] title={ (topic) ": " (limited(text)) } {
+            li.verified[*assurance == Assurance::Verified && !*is_alarming].unverified[*assurance == Assurance::Unverified] title={ (topic) ": " (limited(text)) } {
                 bdi.alarming[*is_alarming] { (limited(brief)) }
                 @if let Some(time) = time { @if *topic == "Scanned" { ", scanned" } " " (ago_at(now_ms, time)) }
                 @if *assurance == Assurance::Unverified { " (unverified)" }
@@ -116,7 +116,7 @@ pub(super) fn list(
             (unread)
             @if !inspection.unscanned.is_empty() { p.notice { "There is no complete scan of " (inspection.unscanned.join(", ")) "." } }
             (search(repository, reference, FINDINGS, text))
-            @if !inspection.findings.is_empty() { (finding_rows(inspection)) } @else if inspection.unscanned.is_empty() { p { "No such findings." } }
+            @if !inspection.findings.is_empty() { (finding_rows(inspection)) } @else if inspection.unscanned.is_empty() { p { "No findings to show." } }
             @if inspection.has_more_findings { (cut) }
         }),
         (None, text) => Some(html! {
@@ -183,7 +183,7 @@ fn attachment(one: &Attachment, now_ms: u64) -> Markup {
         td { @if let Some(blob) = one.blob {
             @let download = format!("/ui/attachments/{}?blob={blob}", one.repository);
             @if one.statement_type.is_empty() { a href=(download) { "Download" } } @else {
-                a href={ (download) "&predicate=" } { "Download" } " " small { a href=(download) { "as attached" } }
+                a href={ (download) "&predicate=" } { "Download" } " " small { "or " a href=(download) { "as attached" } }
             }
         } }
     } }

@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use anyhow::ensure;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 use super::proxies;
 use crate::documents::upstreams::Upstream;
+use crate::values::url::check_not_link_local;
 
 /// The hosts that may have private addresses.
 pub(super) struct Addresses {
@@ -16,6 +16,21 @@ pub(super) struct Addresses {
     upstreams: HashSet<(String, u16)>,
     /// HTTP proxies and login servers. No redirect may lead there.
     helpers: HashSet<String>,
+    /// The storage of upstreams. Only their own redirects may lead there.
+    storage: HashSet<String>,
+}
+
+/// A name that only has private addresses, and that the settings do not mention.
+#[derive(Debug, thiserror::Error)]
+#[error("the host has a private address")]
+pub(super) struct PrivateName;
+
+impl PrivateName {
+    /// Whether this is why a request failed.
+    pub(super) fn caused(error: &reqwest::Error) -> bool {
+        let first: &dyn std::error::Error = error;
+        std::iter::successors(first.source(), |cause| cause.source()).any(|cause| cause.is::<Self>())
+    }
 }
 
 impl Addresses {
@@ -23,7 +38,8 @@ impl Addresses {
         let urls = upstreams.iter().filter_map(|upstream| Url::parse(&upstream.url()).ok());
         let named = urls.filter_map(|url| Some((url.host_str()?.to_owned(), url.port_or_known_default()?)));
         let logins = upstreams.iter().filter_map(|upstream| Some(upstream.login_url()?.host_str()?.to_owned()));
-        Self { upstreams: named.collect(), helpers: proxies::hosts().chain(logins).collect() }
+        let storage = upstreams.iter().flat_map(Upstream::storage).map(|(host, _)| host).collect();
+        Self { upstreams: named.collect(), helpers: proxies::hosts().chain(logins).collect(), storage }
     }
 
     /// Whether any upstream may name this as its login server.
@@ -32,19 +48,17 @@ impl Addresses {
         self.has_upstream(host) || !self.is_private(host)
     }
 
-    /// A redirect must not lead into the network of this node, unless an upstream is exactly there.
-    pub(super) fn check_redirect(&self, from: Option<&Url>, url: &Url) -> anyhow::Result<()> {
+    /// A redirect must not lead into the network of this node, unless an upstream is exactly there, or the storage of this
+    /// one.
+    pub(super) fn allows_redirect(&self, upstream: &Upstream, from: &Url, url: &Url) -> bool {
         let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
-        if from.is_some_and(|from| is_same_host(from, url)) || self.upstreams.contains(&(host.to_owned(), port)) {
-            return Ok(());
-        }
-        ensure!(!self.is_private(host), "it redirects to the private address {host}:{port}, which is not an upstream");
-        // Clients could otherwise read what other services on the machine of an upstream respond.
-        ensure!(
-            !self.has_upstream(host),
-            "it redirects to {host}:{port}, which is on the machine of an upstream, but is none itself"
-        );
-        Ok(())
+        let is_storage =
+            |(named, at): (String, Option<u16>)| named == host && at.map_or(url.port().is_none(), |at| at == port);
+        is_same_host(from, url)
+            || self.upstreams.contains(&(host.to_owned(), port))
+            || upstream.storage().any(is_storage)
+            // Clients could otherwise read what other services on the machine of an upstream respond.
+            || !(self.is_private(host) || self.has_upstream(host))
     }
 
     fn has_upstream(&self, host: &str) -> bool {
@@ -53,22 +67,23 @@ impl Addresses {
 
     /// Other names are checked when they are resolved.
     fn is_private(&self, host: &str) -> bool {
-        self.helpers.contains(host) || host.trim_matches(['[', ']']).parse().is_ok_and(is_private)
+        self.helpers.contains(host)
+            || self.storage.contains(host)
+            || host.trim_matches(['[', ']']).parse().is_ok_and(is_private)
     }
 }
 
 impl Resolve for Addresses {
     fn resolve(&self, name: Name) -> Resolving {
         let is_named = self.helpers.contains(name.as_str()) || self.has_upstream(name.as_str());
+        let is_storage = self.storage.contains(name.as_str());
+        let is_allowed =
+            move |address| is_named || !is_private(address) || (is_storage && check_not_link_local(address).is_ok());
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let addresses: Vec<_> = found.filter(|address| is_named || !is_private(address.ip())).collect();
+            let addresses: Vec<_> = found.filter(|address| is_allowed(address.ip())).collect();
             if addresses.is_empty() {
-                return Err(format!(
-                    "{} has a private address; if it is the login server, set login_url in the entry of upstreams",
-                    name.as_str()
-                )
-                .into());
+                return Err(PrivateName.into());
             }
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })
@@ -121,9 +136,20 @@ mod tests {
 
     #[test]
     fn only_upstreams_may_have_private_addresses() {
-        let addresses =
-            Addresses { upstreams: [("10.0.0.5".to_owned(), 80)].into(), helpers: ["proxy.example".to_owned()].into() };
-        let check = |url: &str| addresses.check_redirect(None, &Url::parse(url).unwrap()).is_ok();
+        let entry = |more: &str| {
+            serde_json::from_str::<Upstream>(&format!(r#"{{"images": "a/**", "repositories": "a/**", {more}}}"#))
+                .unwrap()
+        };
+        let plain = entry(r#""url": "http://10.0.0.5", "login_url": "http://proxy.example""#);
+        let storing = entry(r#""storage_hosts": ["S3.corp", "10.0.0.7:9000"]"#);
+        let addresses = Addresses::of(&[plain.clone(), storing.clone()]);
+        let from = Url::parse("https://r.example").unwrap();
+        let allows = |upstream, url: &str| addresses.allows_redirect(upstream, &from, &Url::parse(url).unwrap());
+        let check = |url: &str| allows(&plain, url);
+        for storage in ["https://s3.corp/a", "http://s3.corp/", "http://10.0.0.7:9000/"] {
+            assert!(allows(&storing, storage) && !check(storage), "{storage}");
+        }
+        assert!(!allows(&storing, "https://s3.corp:8443/") && !allows(&storing, "http://10.0.0.7/"));
         assert!(!check("http://proxy.example/"));
         assert!(!check("http://10.0.0.5:5000/"));
         assert!(check("http://10.0.0.5/") && check("https://1.1.1.1/") && check("https://example.com/"));

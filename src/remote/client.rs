@@ -1,31 +1,30 @@
 //! Sends one request to another registry: follows its redirects, and logs in if it demands that.
 
 use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::ensure;
 use parking_lot::Mutex;
-use reqwest::header::{AUTHORIZATION, HeaderMap};
+use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
-use reqwest::{Method, Response, StatusCode, Url};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
 use super::addresses::Addresses;
-use super::login::{Authorization, Logins, token_url};
+use super::challenge::Challenge;
+use super::keychain::Keychain;
+use super::login::{Authorization, Logins};
 use super::outages::{Outage, Outages};
-use super::response::{ANSWER_MAX, RESPONSE_TIMEOUT, accepted, read, refused, unreachable};
-use super::{Metrics, RemoteError};
+use super::response::{ANSWER_MAX, RESPONSE_TIMEOUT, accepted, read, refused};
+use super::{Metrics, RemoteError, redirects};
 use crate::documents::authorities;
 use crate::documents::upstreams::Upstream;
-use crate::values::credentials::{DockerConfig, NoCredentials};
+use crate::values::credentials::{NoCredentials, Secret};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a response may take if an operator waits for it. Some registries take long to list what they have.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The most redirects of one request. Registries use one or two to reach their storage.
-const REDIRECTS_MAX: usize = 5;
 
 /// What requests have shown. It outlives a client, which is replaced when the settings change. Cheap to clone.
 #[derive(Clone, Default)]
@@ -42,7 +41,10 @@ pub(crate) struct RemoteClient {
     http: HashMap<Option<String>, reqwest::Result<reqwest::Client>>,
     addresses: Arc<Addresses>,
     is_operator: bool,
+    keychain: Keychain,
     logins: Logins,
+    /// The URLs of the registries that have answered `HEAD`, each with `manifests` or `blobs`.
+    pub(super) answers_head: Mutex<HashSet<(String, &'static str)>>,
     /// The registries for which the log has said that their credentials are not used.
     anonymous: Mutex<HashSet<String>>,
     observed: Observed,
@@ -53,30 +55,25 @@ pub(super) struct RemoteRequest<'a> {
     pub(super) upstream: &'a Upstream,
     pub(super) method: Method,
     pub(super) headers: HeaderMap,
-    /// The repository, by which credentials are chosen.
-    pub(super) image: &'a str,
+    /// The repository as the registry calls it, by which credentials are chosen.
+    pub(super) image: String,
     /// What a token is needed for, as the distribution token specification writes it.
     pub(super) scope: String,
 }
 
 impl RemoteClient {
-    /// `is_operator`: whether an operator runs it, as with `flotilla import`. Then it may use private addresses, and its
-    /// errors contain the names of files.
-    pub(crate) fn new(upstreams: Arc<[Upstream]>, observed: Observed, is_operator: bool) -> Self {
-        let addresses = Arc::new(Addresses::of(&upstreams));
+    /// `data_dir` is that of the node. Without one, an operator runs it, as with `flotilla import`. Then it may use private
+    /// addresses, and its errors contain the names of files.
+    pub(crate) fn new(upstreams: Arc<[Upstream]>, observed: Observed, data_dir: Option<PathBuf>) -> Self {
+        let (addresses, is_operator) = (Arc::new(Addresses::of(&upstreams)), data_dir.is_none());
         let client = |upstream: &Upstream| {
-            let known = addresses.clone();
-            let redirects =
-                Policy::custom(move |attempt| match known.check_redirect(attempt.previous().last(), attempt.url()) {
-                    Err(error) if !is_operator => attempt.error(error),
-                    _ if attempt.previous().len() > REDIRECTS_MAX => attempt.error("too many redirects"),
-                    _ => attempt.follow(),
-                });
             let client = reqwest::Client::builder()
                 .tls_certs_merge(authorities::certificates(upstream.ca.as_deref())?)
                 .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")))
+                // Without this, a server may choose to compress.
+                .default_headers(HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]))
                 .connect_timeout(CONNECT_TIMEOUT)
-                .redirect(redirects);
+                .redirect(Policy::none());
             match is_operator {
                 // Nodes have a limit of their own.
                 true => client.read_timeout(OPERATOR_TIMEOUT).build(),
@@ -87,7 +84,9 @@ impl RemoteClient {
         for upstream in upstreams.iter() {
             http.entry(upstream.ca.clone()).or_insert_with(|| client(upstream));
         }
-        Self { upstreams, http, addresses, is_operator, logins: Logins::new(), anonymous: Mutex::default(), observed }
+        let (keychain, logins) = (Keychain::new(data_dir), Logins::new());
+        let (answers_head, anonymous) = Default::default();
+        Self { upstreams, http, addresses, is_operator, keychain, logins, answers_head, anonymous, observed }
     }
 
     /// Sends a request for a path after `/v2/`.
@@ -96,7 +95,7 @@ impl RemoteClient {
     /// The registry cannot be reached, or refuses.
     pub(super) async fn send(&self, request: &RemoteRequest<'_>, path: &str) -> Result<Response, RemoteError> {
         let result = Box::pin(self.send_with_login(request, path)).await;
-        self.observed.outages.note(request.upstream, request.image, path, &result);
+        self.observed.outages.note(request.upstream, &request.image, path, &result);
         result
     }
 
@@ -107,36 +106,67 @@ impl RemoteClient {
         let repeated = outages.iter().filter(|outage| !outage.error.is_limit()).map(async |outage| {
             let Outage { upstream, image, path, .. } = outage;
             let (method, headers, scope) = (Method::HEAD, HeaderMap::new(), format!("repository:{image}:pull"));
-            let result = self.send_with_login(&RemoteRequest { upstream, method, headers, image, scope }, path).await;
+            let mut request = RemoteRequest { upstream, method, headers, image: image.clone(), scope };
+            let mut result = self.send_with_login(&request, path).await;
+            if result.as_ref().is_err_and(|error| error.answered == Some(401)) {
+                request.method = Method::GET;
+                result = self.send_with_login(&request, path).await;
+            }
             self.observed.outages.note_repeated(outage, &result);
         });
         futures::future::join_all(repeated).await;
     }
 
     async fn send_with_login(&self, request: &RemoteRequest<'_>, path: &str) -> Result<Response, RemoteError> {
-        let RemoteRequest { upstream, image, scope, .. } = request;
+        let RemoteRequest { upstream, scope, .. } = request;
+        let (began, key) = (Instant::now(), format!("{} {scope} {:?}", upstream.url(), upstream.credentials));
+        let had_login = self.logins.get(&key).is_some();
+        match self.send_once(request, path, &key, None).await {
+            // A password may have expired. ECR then answers 403, without a new challenge.
+            Err(error)
+                if error.status == StatusCode::FORBIDDEN.as_u16()
+                    && upstream.credentials.is_some()
+                    && (self.keychain.uses_helpers() || (had_login && error.answered == Some(403))) =>
+            {
+                self.logins.forget(&key);
+                Box::pin(self.send_once(request, path, &key, Some(began))).await
+            }
+            result => result,
+        }
+    }
+
+    /// `key` names the login. `since`: see [`Keychain::find`].
+    async fn send_once(
+        &self,
+        request: &RemoteRequest<'_>,
+        path: &str,
+        key: &str,
+        since: Option<Instant>,
+    ) -> Result<Response, RemoteError> {
+        let RemoteRequest { upstream, image, .. } = request;
         let url = format!("{}/v2/{path}", upstream.url());
-        let key = format!("{} {scope} {:?}", upstream.url(), upstream.credentials);
         let is_elsewhere = |answer: &Response| Url::parse(&url).is_ok_and(|url| url.origin() != answer.url().origin());
-        let mut answer = self.attempt(request, &url, self.logins.get(&key)).await?;
-        if wants_login(&answer)
-            && !is_elsewhere(&answer)
-            && let Some(login) = self.log_in(request, &answer).await?
-        {
-            self.logins.insert(key, login.clone());
-            answer = self.attempt(request, &url, Some(login)).await?;
+        let mut answer = self.attempt(request, &url, self.logins.get(key)).await?;
+        let (mut secret, mut is_basic) = (None, false);
+        if wants_login(&answer) && !is_elsewhere(&answer) {
+            let failed = |error| self.cannot_log_in(upstream, &error);
+            let challenge = Challenge::of(&answer, Some(&request.scope)).map_err(failed)?;
+            (secret, is_basic) =
+                (self.keychain.find(upstream, image, since).await.map_err(failed)?, challenge.is_none());
+            let login = self.log_in(request, challenge, secret.as_ref()).await;
+            if let Some(login) = login.map_err(|error| explained(error, secret.as_ref()))? {
+                self.logins.insert(key.to_owned(), login.clone());
+                answer = self.attempt(request, &url, Some(login)).await?;
+            }
         }
         if wants_login(&answer) && is_elsewhere(&answer) {
             answer = self.send_anonymously(request, &answer).await?;
         }
-        let password = if wants_login(&answer) { password(request).await.ok().flatten() } else { None };
-        let is_basic = password.is_some() && matches!(token_url(&answer, None), Ok(None));
-        accepted(answer, upstream, image).await.map_err(|error| match password {
-            Some(Err(reason)) => {
-                RemoteError { message: format!("{error} (asked anonymously, because {reason})"), ..error }
+        accepted(answer, upstream, image).await.map_err(|error| match &secret {
+            Some(Ok(_)) if is_basic && error.answered == Some(401) => {
+                RemoteError { answered: error.answered, ..refused_credentials(upstream) }
             }
-            Some(Ok(_)) if is_basic => refused_credentials(upstream),
-            _ => error,
+            secret => explained(error, secret.as_ref()),
         })
     }
 
@@ -152,12 +182,19 @@ impl RemoteClient {
             request = request.header(AUTHORIZATION, login.header);
         }
         let limit = if self.is_operator { OPERATOR_TIMEOUT } else { RESPONSE_TIMEOUT };
-        let answer = tokio::time::timeout(limit, request.send()).await;
+        let answer = tokio::time::timeout(limit, self.follow(upstream, request)).await;
         self.observed.metrics.count(upstream.registry(), answer.as_ref().ok().and_then(|answer| answer.as_ref().ok()));
-        let answer = answer.map_err(|_| {
+        answer.map_err(|_| {
             RemoteError::unavailable(format!("{} cannot be reached: no response in time", upstream.registry()))
+        })?
+    }
+
+    async fn follow(&self, upstream: &Upstream, request: RequestBuilder) -> Result<Response, RemoteError> {
+        let (http, request) = request.build_split();
+        let request = request.map_err(|_| {
+            RemoteError::misconfigured(format!("the token or the login server of {} is invalid", upstream.registry()))
         })?;
-        answer.map_err(|error| unreachable(upstream, error))
+        redirects::follow(&http, request, upstream, (!self.is_operator).then_some(&self.addresses)).await
     }
 
     /// Repeats a request at the host to which it was redirected. The credentials are not for that one.
@@ -169,33 +206,32 @@ impl RemoteClient {
                 "{} redirects to {origin}, which wants a login; if that is the same registry, use that address",
                 upstream.registry()
             );
-            RemoteError::new(StatusCode::FORBIDDEN, message)
+            RemoteError { answered: Some(401), ..RemoteError::new(StatusCode::FORBIDDEN, message) }
         };
         // With the scope that it asks for: the repository may have another name there.
-        let realm = token_url(refusal, None).ok().flatten().ok_or_else(needs_login)?;
-        let key = format!("{origin} {realm}");
+        let challenge = Challenge::of(refusal, None).ok().flatten().ok_or_else(needs_login)?;
+        let key = format!("{origin} {}", challenge.url());
         if let Some(known) = self.logins.get(&key) {
             let answer = self.attempt(request, url.as_str(), Some(known)).await?;
             if !wants_login(&answer) {
                 return Ok(answer);
             }
         }
-        let token = self.token(request, realm, None).await;
+        let token = self.token(request, &challenge, None).await;
         let token = token.map_err(|error| if error.is_temporary() { error } else { needs_login() })?;
         self.logins.insert(key, token.clone());
         let answer = self.attempt(request, url.as_str(), Some(token)).await?;
         if wants_login(&answer) { Err(needs_login()) } else { Ok(answer) }
     }
 
-    /// Logs in as a response demands it; `None` if that needs credentials, and there are none.
+    /// Logs in as a response demands it; `None` if that needs a password, and there is none.
     async fn log_in(
         &self,
         request: &RemoteRequest<'_>,
-        refusal: &Response,
+        challenge: Option<Challenge>,
+        secret: Option<&Result<Secret, NoCredentials>>,
     ) -> Result<Option<Authorization>, RemoteError> {
-        let failed = |error| self.cannot_log_in(request.upstream, &error);
-        let password = password(request).await.map_err(failed)?;
-        if let (Some(Err(reason)), registry) = (&password, request.upstream.registry())
+        if let (Some(Err(reason)), registry) = (secret, request.upstream.registry())
             && self.anonymous.lock().insert(registry.to_owned())
         {
             let host = request.upstream.host();
@@ -206,52 +242,60 @@ impl RemoteClient {
                 "pulling anonymously, because {reason}"
             );
         }
-        let password = password.and_then(Result::ok);
-        match token_url(refusal, Some(&request.scope)).map_err(failed)? {
-            Some(realm) => self.token(request, realm, password).await.map(Some),
-            None => Ok(password),
+        match (challenge, secret.and_then(|secret| secret.as_ref().ok())) {
+            (_, Some(Secret::AccessToken(token))) => Ok(Some(Authorization::token(token))),
+            (Some(challenge), secret) => self.token(request, &challenge, secret).await.map(Some),
+            (None, Some(Secret::Password(password))) => Ok(Some(Authorization::basic(password))),
+            (None, _) => Ok(None),
         }
     }
 
     async fn token(
         &self,
         request: &RemoteRequest<'_>,
-        realm: Url,
-        password: Option<Authorization>,
+        challenge: &Challenge,
+        secret: Option<&Secret>,
     ) -> Result<Authorization, RemoteError> {
-        let upstream = request.upstream;
-        self.check_realm(upstream, &realm).map_err(|error| {
-            let message = format!("cannot log in at {}: {error}", upstream.registry());
-            RemoteError { is_of_registry: true, ..RemoteError::invalid(message) }
-        })?;
-        let mut asked = self.http(upstream)?.get(realm).timeout(RESPONSE_TIMEOUT);
-        if let Some(password) = &password {
-            asked = asked.header(AUTHORIZATION, &password.header);
-        }
-        let answer = asked.send().await.map_err(|error| unreachable(upstream, error))?;
-        if wants_login(&answer) && password.is_some() {
+        let (upstream, http) = (request.upstream, self.http(request.upstream)?);
+        self.check_realm(upstream, &challenge.realm)?;
+        let asked = match secret {
+            Some(Secret::RefreshToken(token)) => {
+                let mut form = form_urlencoded::Serializer::new(String::new());
+                form.extend_pairs([
+                    ("grant_type", "refresh_token"),
+                    ("client_id", "flotilla"),
+                    ("refresh_token", token),
+                ]);
+                let form = form.extend_pairs(&challenge.wanted).finish();
+                http.post(challenge.realm.clone()).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
+            }
+            Some(Secret::Password(password)) => {
+                http.get(challenge.url()).header(AUTHORIZATION, Authorization::basic(password).header)
+            }
+            Some(Secret::AccessToken(_)) | None => http.get(challenge.url()),
+        };
+        let answer = self.follow(upstream, asked.timeout(RESPONSE_TIMEOUT)).await?;
+        // OAuth 2 refuses a token with 400.
+        let is_expired = matches!(secret, Some(Secret::RefreshToken(_))) && answer.status() == StatusCode::BAD_REQUEST;
+        if (wants_login(&answer) && secret.is_some()) || is_expired {
             return Err(refused_credentials(upstream));
         }
         // Without the text of an error: the address came from the upstream, and may be another service.
         if !answer.status().is_success() {
-            return Err(refused(&answer, upstream, request.image));
+            return Err(RemoteError { answered: None, ..refused(&answer, upstream, &request.image) });
         }
         let body = read(answer, upstream, ANSWER_MAX).await?;
-        Authorization::bearer(&body).map_err(|error| self.cannot_log_in(upstream, &error))
+        Authorization::granted(&body).map_err(|error| self.cannot_log_in(upstream, &error))
     }
 
-    fn check_realm(&self, upstream: &Upstream, realm: &Url) -> anyhow::Result<()> {
-        ensure!(
-            realm.scheme() == "https" || upstream.url().starts_with("http://"),
-            "it wants the credentials without HTTPS"
-        );
+    fn check_realm(&self, upstream: &Upstream, realm: &Url) -> Result<(), RemoteError> {
+        if realm.scheme() != "https" && !upstream.url().starts_with("http://") {
+            let message = format!("cannot log in at {}: it wants the credentials without HTTPS", upstream.registry());
+            return Err(RemoteError::misconfigured(message));
+        }
         let is_named = upstream.login_url().is_some_and(|url| url.origin() == realm.origin());
-        ensure!(
-            is_named || self.is_operator || self.addresses.allows_login(realm),
-            "its login server has a private address; to allow that, set login_url to {} in its entry of upstreams",
-            realm.origin().ascii_serialization()
-        );
-        Ok(())
+        let is_allowed = is_named || self.is_operator || self.addresses.allows_login(realm);
+        is_allowed.then_some(()).ok_or_else(|| redirects::private_login(upstream, realm))
     }
 
     fn cannot_log_in(&self, upstream: &Upstream, error: &anyhow::Error) -> RemoteError {
@@ -284,10 +328,13 @@ fn wants_login(answer: &Response) -> bool {
     answer.status() == StatusCode::UNAUTHORIZED
 }
 
-/// The credentials for a request; `None` if the upstream has no file of them.
-async fn password(request: &RemoteRequest<'_>) -> anyhow::Result<Option<Result<Authorization, NoCredentials>>> {
-    let Some(file) = request.upstream.credentials.clone() else { return Ok(None) };
-    let image = format!("{}/{}", request.upstream.host(), request.image);
-    let found = tokio::task::spawn_blocking(move || DockerConfig::read(&file)).await??.basic(&image);
-    Ok(Some(found.map(|basic| Authorization::basic(&basic))))
+/// Adds to a refusal why the request had no credentials.
+fn explained(error: RemoteError, secret: Option<&Result<Secret, NoCredentials>>) -> RemoteError {
+    let (Some(Err(reason)), true) = (secret, error.status == StatusCode::FORBIDDEN.as_u16()) else { return error };
+    let message = format!("{error} (asked anonymously, because {reason})");
+    match reason {
+        // It may work on another node.
+        NoCredentials::HelperFailedOnNode => RemoteError { answered: error.answered, ..RemoteError::of_node(message) },
+        _ => RemoteError { message, ..error },
+    }
 }

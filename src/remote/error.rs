@@ -57,6 +57,11 @@ impl RemoteError {
         Self::new(StatusCode::BAD_GATEWAY, message)
     }
 
+    /// 502 for every request, until somebody changes the settings or the registry.
+    pub(super) fn misconfigured(message: impl Into<String>) -> Self {
+        Self { is_of_registry: true, ..Self::invalid(message) }
+    }
+
     /// 503
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, message)

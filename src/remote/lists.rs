@@ -16,6 +16,7 @@ use super::{Fault, RemoteClient, RemoteError, RemoteRepository};
 use crate::documents::upstreams::Upstream;
 use crate::image::Companion;
 use crate::oci::extract::{Reference, encoded};
+use crate::values::lenient;
 
 /// The most that ECR, GitLab and distribution put on a page.
 const FULL_PAGE: &str = "?n=1000";
@@ -83,12 +84,23 @@ impl<T: DeserializeOwned> Paged<T> {
             return Err("is a web page or another document");
         }
         (self.pages, self.bytes) = (self.pages + 1, self.bytes + page.len());
-        let page: Value = serde_json::from_slice(page).map_err(|_| "is damaged")?;
-        let items = ["repositories", "tags", "manifests"].into_iter().find_map(|field| page.get(field));
+        let page = lenient::json(page);
+        let names = ["repositories", "tags", "manifests"];
+        let fields = page.as_object().ok_or("is damaged")?;
+        let items = fields.iter().find(|(name, _)| names.iter().any(|known| name.eq_ignore_ascii_case(known)));
         // Go writes an empty list as null, or leaves it out.
-        let is_empty = page.get("name").or(page.get("schemaVersion")).is_some();
-        let items = items.or(is_empty.then_some(&Value::Null)).ok_or("is damaged")?;
-        self.items.extend(Option::<Vec<T>>::deserialize(items).map_err(|_| "is damaged")?.unwrap_or_default());
+        let is_empty = fields.is_empty() || page.get("name").or(page.get("schemaVersion")).is_some();
+        let items = match items.map(|(_, items)| items).or(is_empty.then_some(&Value::Null)) {
+            Some(Value::Array(items)) => items.as_slice(),
+            Some(Value::Null) => &[],
+            _ => return Err("is damaged"),
+        };
+        let item = |item: &Value| match item {
+            Value::Number(tag) => T::deserialize(Value::String(tag.to_string())),
+            item => T::deserialize(item),
+        };
+        let items: Result<Vec<T>, _> = items.iter().filter(|item| !item.is_null() && *item != "").map(item).collect();
+        self.items.extend(items.map_err(|_| "is damaged")?);
         if self.items.len() > self.items_max || self.bytes > PAGE_BYTES + self.items_max * ITEM_BYTES {
             self.items.truncate(self.items_max);
             return Err("is too long");
@@ -109,7 +121,7 @@ impl RemoteClient {
             upstream,
             method: Method::GET,
             headers: HeaderMap::new(),
-            image: "_catalog",
+            image: "_catalog".to_owned(),
             scope: scope.to_owned(),
         };
         // GHCR lists the repositories of all its users, so begin at the folder. ECR refuses that.
@@ -140,7 +152,7 @@ impl RemoteRepository<'_> {
     pub(crate) async fn tags(&self, only_stored: bool, list: &mut Paged<String>) -> Result<(), RemoteError> {
         let query = format!("{FULL_PAGE}{}", if only_stored { "&stored=true" } else { "" });
         let request = RemoteRequest { headers: HeaderMap::new(), ..self.request(Method::GET) };
-        list.read(&self.client, request, &format!("{}/tags/list", self.name), &query, |_| false).await
+        list.read(&self.client, request, &format!("{}/tags/list", self.path()), &query, |_| false).await
     }
 
     /// Lists what refers to a manifest, such as signatures. `known` has the indexes that need not be read again.
@@ -150,7 +162,7 @@ impl RemoteRepository<'_> {
         known: impl Fn(&Digest) -> Option<Bytes>,
         list: &mut Paged<RemoteReferrer>,
     ) -> Result<(), RemoteError> {
-        let path = format!("{}/referrers/{subject}", self.name);
+        let path = format!("{}/referrers/{subject}", self.path());
         match list.read(&self.client, self.request(Method::GET), &path, "", |_| false).await {
             // Registries without this endpoint answer with anything from 400 to 406, or with a web page.
             Err(error) if list.pages == 0 && error.fault() == Fault::Item => {}
@@ -229,6 +241,13 @@ mod tests {
         let add = |page: &str| Paged::<String>::up_to(1).add(page.as_bytes());
         assert!(add(r#"{"tags": null}"#).is_ok() && add(r#"{"name": "a"}"#).is_ok());
         assert!(add(r#"{"errors": []}"#).is_err() && add(r#"{"tags": ["a""#).is_err() && add("<html>").is_err());
+    }
+
+    #[test]
+    fn odd_entries_do_not_hide_the_others() {
+        let mut tags = Paged::<String>::up_to(2);
+        assert_eq!([tags.add(br#"{"Tags": ["a", null, "", 7]}"#), tags.add(b"{}")], [Ok(()), Ok(())]);
+        assert_eq!(tags.items, ["a", "7"]);
     }
 
     #[test]

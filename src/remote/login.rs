@@ -1,13 +1,11 @@
-//! Challenges and access tokens (distribution token specification).
+//! Access tokens (distribution token specification).
 
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use http_auth::parse_challenges;
 use quick_cache::sync::Cache;
-use reqwest::header::WWW_AUTHENTICATE;
-use reqwest::{Response, Url};
-use serde::Deserialize;
+
+use crate::values::lenient;
 
 /// How long a token is used if the registry does not say it (distribution token specification).
 const TOKEN_LIFETIME: u64 = 60;
@@ -27,19 +25,20 @@ impl Authorization {
         Self { header: format!("Basic {credentials}"), until: Instant::now() + Duration::from_secs(TOKEN_LIFETIME) }
     }
 
+    /// A token from a file of credentials.
+    pub(super) fn token(token: &str) -> Self {
+        Self { header: format!("Bearer {token}"), ..Self::basic("") }
+    }
+
     /// Reads the response of a login server.
-    pub(super) fn bearer(body: &[u8]) -> anyhow::Result<Self> {
-        #[derive(Deserialize)]
-        struct Token {
-            token: Option<String>,
-            access_token: Option<String>,
-            expires_in: Option<u64>,
-        }
-        let Token { token, access_token, expires_in } = serde_json::from_slice(body)?;
-        let token = token.or(access_token).context("the response contains no token")?;
+    pub(super) fn granted(body: &[u8]) -> anyhow::Result<Self> {
+        let answer = lenient::json(body);
+        let token = lenient::text(&answer, "token").or(lenient::text(&answer, "access_token"));
+        let lifetime = lenient::number(&answer, "expires_in").filter(|seconds| *seconds > 0);
         // It must not expire on its way.
-        let lifetime = expires_in.unwrap_or(TOKEN_LIFETIME).saturating_sub(TOKEN_LIFETIME / 6).min(3600);
-        Ok(Self { header: format!("Bearer {token}"), until: Instant::now() + Duration::from_secs(lifetime) })
+        let lifetime = lifetime.unwrap_or(TOKEN_LIFETIME).saturating_sub(TOKEN_LIFETIME / 6).min(3600);
+        let until = Instant::now() + Duration::from_secs(lifetime);
+        Ok(Self { until, ..Self::token(token.context("the response contains no token")?) })
     }
 }
 
@@ -58,26 +57,8 @@ impl Logins {
     pub(super) fn insert(&self, key: String, authorization: Authorization) {
         self.0.insert(key, authorization);
     }
-}
 
-/// Where to get the token that a response demands; `None` if it demands none. `scope` replaces the one in the response,
-/// which JFrog, Gitea and GHCR get wrong.
-pub(super) fn token_url(refused: &Response, scope: Option<&str>) -> anyhow::Result<Option<Url>> {
-    let offered = refused.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
-    let offered: Vec<_> = offered.filter_map(|value| parse_challenges(value).ok()).flatten().collect();
-    let Some(bearer) = offered.iter().find(|offered| offered.scheme.eq_ignore_ascii_case("bearer")) else {
-        return Ok(None);
-    };
-    let parameter = |name: &str| {
-        let found = bearer.params.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value.to_unescaped())
-    };
-    let mut realm = Url::parse(&parameter("realm").context("its WWW-Authenticate header has no realm")?)?;
-    let scope = scope.map(str::to_owned).or_else(|| parameter("scope"));
-    for (name, value) in [("service", parameter("service")), ("scope", scope)] {
-        if let Some(value) = value.filter(|value| !value.is_empty()) {
-            realm.query_pairs_mut().append_pair(name, &value);
-        }
+    pub(super) fn forget(&self, key: &str) {
+        self.0.remove(key);
     }
-    Ok(Some(realm))
 }

@@ -2,17 +2,20 @@
 //! same deviations from the distribution specification. It stores nothing, and never waits to repeat a failed request:
 //! its callers decide that by the [`Fault`].
 //!
-//! [`repository`] and [`lists`] know what to ask, and what to try instead. [`client`] sends one request, with a [`login`],
-//! to permitted [`addresses`].
+//! [`repository`] and [`lists`] know what to ask, and what to try instead. [`client`] sends one request. It answers a
+//! [`challenge`] with a [`login`] from the [`keychain`], and follows [`redirects`] to permitted [`addresses`].
 
 mod addresses;
+mod challenge;
 mod client;
 mod error;
+mod keychain;
 mod lists;
 mod login;
 mod metrics;
 mod outages;
 mod proxies;
+mod redirects;
 mod repository;
 mod response;
 

@@ -12,6 +12,7 @@ use reqwest::{Response, StatusCode};
 use super::RemoteError;
 use super::proxies;
 use crate::documents::upstreams::Upstream;
+use crate::values::lenient;
 
 /// How long a registry may take to begin its response, and to continue it.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,6 +63,10 @@ pub(super) fn refused(answer: &Response, upstream: &Upstream, repository: &str) 
             let message = format!("{registry} refuses access to {repository}, or it does not exist there");
             (StatusCode::FORBIDDEN, message)
         }
+        StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
+            let message = format!("{registry} cannot be reached: the proxy wants a login{}", proxies::advice());
+            return RemoteError::of_node(message);
+        }
         StatusCode::TOO_MANY_REQUESTS => (status, format!("{registry} limits requests")),
         status => {
             // Other client errors would not go away.
@@ -85,8 +90,7 @@ pub(super) fn unreachable(upstream: &Upstream, error: reqwest::Error) -> RemoteE
     let address = error.url().map(|url| url.origin().ascii_serialization()).unwrap_or_default();
     let (is_of_node, failure) = (error.is_connect(), ConnectionFailure::of(&error));
     if failure == ConnectionFailure::NotHttps {
-        let message = format!("{} does not use HTTPS; try http://", upstream.registry());
-        return RemoteError { is_of_registry: true, ..RemoteError::invalid(message) };
+        return RemoteError::misconfigured(format!("{} does not use HTTPS; try http://", upstream.registry()));
     }
     // hyper does not export the type of this error.
     let message = match causes(error).split_once("tunnel error: ") {
@@ -100,8 +104,9 @@ pub(super) fn unreachable(upstream: &Upstream, error: reqwest::Error) -> RemoteE
 
 /// The message in an error response, after a colon; empty if there is none.
 fn reason(body: &[u8]) -> String {
-    let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-    let message = body["errors"][0]["message"].as_str().or(body["details"].as_str()).unwrap_or_default();
+    let body = lenient::json(body);
+    let message = lenient::text(&lenient::field(&body, "errors")[0], "message");
+    let message = message.or(lenient::text(&body, "details")).unwrap_or_default();
     let message: String = message.chars().filter(|letter| !letter.is_control()).take(REASON_MAX).collect();
     if message.is_empty() { message } else { format!(": {message}") }
 }

@@ -2,9 +2,11 @@
 
 use std::fmt;
 
+use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::json::Json;
 use super::tables::{Package, Severity, Tables, Vulnerability, cleaned, qualifier};
 use crate::documents::demand::short_type;
 use crate::image::Platform;
@@ -29,6 +31,8 @@ pub(crate) struct ReportSummary {
     pub(crate) made_ms: Option<u64>,
     /// The platform that was examined.
     pub(crate) platform: Option<Platform>,
+    /// The digests of the manifests and the config of the image that was examined, if it came from a registry.
+    pub(crate) image: Vec<Digest>,
     /// `None` unless it is the result of a search for vulnerabilities.
     pub(crate) findings: Option<SeverityCounts>,
     /// How many packages it lists; `None` unless it has such a list.
@@ -117,6 +121,16 @@ impl Report {
         let os = if os.is_empty() { "linux" } else { os };
         let name = String::from_iter(cleaned(&format!("{os}/{architecture}/{variant}")));
         self.summary.platform = name.trim_end_matches('/').parse().ok().filter(|_| !architecture.is_empty());
+    }
+
+    /// Notes the image by a list of `NAME@DIGEST` and by its id. One that was never in a registry may have got another config
+    /// on its way here.
+    pub(super) fn set_image(&mut self, names: Json<'_>, id: &str) {
+        let digest = |name: &str| name.rsplit('@').next()?.parse::<Digest>().ok();
+        self.summary.image = names.joined(Json::text).split(", ").filter_map(digest).collect();
+        if !self.summary.image.is_empty() {
+            self.summary.image.extend(digest(id));
+        }
     }
 
     /// If this is the package URL of an image, notes its platform and returns true.

@@ -5,11 +5,11 @@ use super::json::Json;
 use super::tables::{Package, Severity, Vulnerability};
 
 pub(super) fn read(document: Json<'_>, report: &mut Report) {
-    let [matches, source, descriptor] = document.fields(["matches", "source", "descriptor"]);
+    let [matches, ignored, source, descriptor] = document.fields(["matches", "ignoredMatches", "source", "descriptor"]);
     if descriptor.get("name").text() == "grype" {
         report.mark_as_scan();
     }
-    matches.each(|found| {
+    let mut add = |found: Json<'_>| {
         let [vulnerability, related, artifact] = found.fields(["vulnerability", "relatedVulnerabilities", "artifact"]);
         let [id, severity, fix] = vulnerability.fields(["id", "severity", "fix"]);
         let [package, version] = artifact.texts(["name", "version"]);
@@ -26,12 +26,19 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
             version: &version,
             fixed: &fix.get("versions").joined(Json::text),
         });
+    };
+    matches.each(&mut add);
+    // `--only-fixed` hides findings that are as real as the others. Other rules say that a finding does not apply.
+    ignored.each(|found| {
+        if !found.get("appliedIgnoreRules").joined(|rule| rule.get("fix-state").text()).is_empty() {
+            add(found);
+        }
     });
     if report.summary.findings.is_some() {
         report.summary.format = "Grype";
         report.set_tool("grype");
         report.set_time(&descriptor.get("timestamp").text());
-        set_platform(source.get("target"), report);
+        set_image(source.get("target"), report);
     }
 }
 
@@ -42,14 +49,15 @@ pub(super) fn read_syft(document: Json<'_>, report: &mut Report) {
     }
     report.summary.format = "Syft";
     report.set_tool("syft");
-    set_platform(source.get("metadata"), report);
+    set_image(source.get("metadata"), report);
     artifacts.each(|artifact| {
         let [name, version, url] = artifact.texts(["name", "version", "purl"]);
         report.add_package(Package::new(&name, &version, &url));
     });
 }
 
-fn set_platform(image: Json<'_>, report: &mut Report) {
+fn set_image(image: Json<'_>, report: &mut Report) {
     let [os, architecture, variant] = image.texts(["os", "architecture", "architectureVariant"]);
     report.set_platform(&os, &architecture, &variant);
+    report.set_image(image.get("repoDigests"), &image.get("imageID").text());
 }

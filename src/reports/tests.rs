@@ -49,6 +49,15 @@ fn a_finding_of_grype_is_found_by_each_of_its_ids() {
 }
 
 #[test]
+fn a_finding_that_grype_hides_for_lack_of_a_fix_counts() {
+    let ignored = |id: &str, rule: Value| json!({"vulnerability": {"id": id}, "appliedIgnoreRules": [rule]});
+    let ignored =
+        [ignored("CVE-1", json!({"fix-state": "not-fixed"})), ignored("CVE-2", json!({"vex-status": "fixed"}))];
+    let report = of(&json!({"matches": [], "ignoredMatches": ignored, "descriptor": {"name": "grype"}}));
+    assert_eq!(findings(&report), ["unrated CVE-1   "]);
+}
+
+#[test]
 fn a_report_is_read_through_every_wrapper_and_encoding() {
     let text = serde_json::to_string_pretty(&grype()).unwrap();
     let statement = json!({"predicateType": "https://example.com/scan", "predicate": {"scanner": {"result": grype()}}});

@@ -11,6 +11,7 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
     report.set_tool("trivy");
     report.set_time(&created.text());
     report.set_platform(&os, &architecture, &variant);
+    report.set_image(metadata.get("RepoDigests"), &metadata.get("ImageID").text());
     results.each(|result| {
         let [class, kind, packages, findings] = result.fields(["Class", "Type", "Packages", "Vulnerabilities"]);
         // Without such a result, Trivy has only looked for secrets or licences, or did not recognise the image.

@@ -140,7 +140,7 @@ impl Running {
                 });
             for (answer, image) in answers.await? {
                 let Some(mut answer) = answer else {
-                    let gap = Some("it is not stored here, and no pod says its digest".to_owned());
+                    let gap = Some("it is not stored here, and no pod reports its digest".to_owned());
                     exposure.unknown.push(ExposedImage { gap, ..image });
                     continue;
                 };
@@ -226,7 +226,7 @@ impl Exposure {
         );
         let oldest = self.oldest_report.as_ref().filter(|_| matches!(question, Question::Vulnerability(_)));
         lines.extend(oldest.map(|time| {
-            format!("The oldest scan without it is from {time:.10}: it cannot know what was published later.")
+            format!("The oldest scan that does not list it is from {time:.10}, and misses what was published later.")
         }));
         lines
     }

@@ -48,6 +48,10 @@ pub(crate) struct RunningImage {
     /// The manifests that its pods run.
     #[schema(value_type = Vec<String>)]
     pub(crate) digests: BTreeSet<Digest>,
+    /// The manifest that a new pod would get; null if that is not known.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub(crate) next_digest: Option<Digest>,
     /// The repository of this registry that its name refers to; null if there is none.
     pub(crate) repository: Option<String>,
     /// Whether that repository has an upstream, so that the image can be fetched.
@@ -138,6 +142,7 @@ impl RunningImage {
             pods: usage.pods.values().sum(),
             used_by: used_by(usage, None),
             digests: usage.digests.clone(),
+            next_digest: supply.digest,
             would_start: supply.lack.is_none() && supply.is_pulled_here && refusal.is_none(),
             repository: supply.repository.map(String::from),
             cached: supply.is_cached,

@@ -17,6 +17,8 @@ use crate::oci::manifests;
 #[derive(Default)]
 pub(super) struct ImageSupply {
     pub(super) repository: Option<RepositoryName>,
+    /// The manifest that its name stands for now.
+    pub(super) digest: Option<Digest>,
     /// Whether that repository has an upstream.
     pub(super) is_cached: bool,
     /// Why it cannot be pulled from here without another registry.
@@ -63,14 +65,16 @@ impl Running {
         mirrored: &BTreeSet<String>,
         platforms: &[Platform],
     ) -> Result<ImageSupply, HttpError> {
-        let elsewhere = |lack| Ok(ImageSupply { lack: Some(lack), ..ImageSupply::default() });
-        let Ok(image) = ImageReference::parse(text) else { return elsewhere("not a valid name".to_owned()) };
+        let elsewhere = |lack, digest| Ok(ImageSupply { lack: Some(lack), digest, ..ImageSupply::default() });
+        let Ok(image) = ImageReference::parse(text) else { return elsewhere("not a valid name".to_owned(), None) };
         let Some(repository) = rules.repository_of(&image.registry, &image.repository) else {
-            return elsewhere(format!("{} is neither an upstream nor in registry_names", image.registry));
+            return elsewhere(format!("{} is neither an upstream nor in registry_names", image.registry), image.digest);
         };
         let is_cached = self.fetcher.is_cached(&repository)?;
         let lack = self.lack(&repository, &image, platforms).await?;
+        let tagged = image.tag.as_ref().map(|tag| self.consensus.registry().tag(&repository, tag)).transpose()?;
         Ok(ImageSupply {
+            digest: image.digest.or(tagged.flatten().map(|record| record.digest)),
             is_blocked: matches!(lack, Some(Lack::Block)),
             lack: lack.map(|lack| lack.describe(platforms)),
             is_pulled_here: rules.is_own(&image.registry) || (is_cached && mirrored.contains(&image.registry)),

@@ -26,7 +26,7 @@ const DATED_MAX: usize = 20;
 #[serde(default)]
 struct Config {
     created: Option<String>,
-    rootfs: RootFs,
+    rootfs: Option<RootFs>,
 }
 
 #[derive(Default, Deserialize)]
@@ -111,7 +111,7 @@ impl Fetcher {
         let config: Config =
             serde_json::from_slice(&answer.read(&cached.upstream, DATED_BYTES).await?).unwrap_or_default();
         // The configuration of an image contains the digests of its layers, so its date is enough.
-        if !dated.layers.is_empty() && config.rootfs.diff_ids.len() == dated.layers.len() {
+        if !dated.layers.is_empty() && config.rootfs.is_some_and(|rootfs| rootfs.diff_ids.len() == dated.layers.len()) {
             // Without its time zone, because ages are days.
             let created = || match config.created.as_ref()?.get(..19)? {
                 // Some tools write the year 1 instead of omitting the date.

@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::running::RunningOnce;
 use super::{COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
+use crate::blocking::blocking;
 use crate::http::error::{Code, HttpError};
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::image::Manifest;
 use crate::oci::extract::Reference;
+use crate::oci::manifest_document::{ManifestDocument, Source};
 use crate::oci::manifests::{self, Origin};
 use crate::remote::{Fault, RemoteError, RemoteManifest};
 
@@ -367,7 +369,11 @@ impl Fetcher {
             // A quota, or no quorum.
             Err(error) => {
                 tracing::warn!(%error, repository = %cached.repository, %digest, "cannot keep a fetched manifest");
-                let media_type = media_type.unwrap_or_else(|| "application/json".to_owned());
+                let text = body.clone();
+                let parsed = blocking(move || {
+                    ManifestDocument::parse_from(Source::Served, media_type.as_deref(), text.as_bytes())
+                });
+                let media_type = parsed.await?.map_err(|reason| wrong(&format!("is not valid: {reason}")))?.media_type;
                 Ok(Fetched { unkept: Some(Unkept { digest, media_type, body }), ..Fetched::default() })
             }
         }

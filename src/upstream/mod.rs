@@ -211,7 +211,8 @@ impl Fetcher {
         if let Some(client) = known.as_ref().filter(|known| Arc::ptr_eq(&known.upstreams, &upstreams)) {
             return Ok(client.clone());
         }
-        Ok(known.insert(Arc::new(RemoteClient::new(upstreams, self.0.observed.clone(), false))).clone())
+        let client = RemoteClient::new(upstreams, self.0.observed.clone(), Some(self.0.config.data_dir.clone()));
+        Ok(known.insert(Arc::new(client)).clone())
     }
 
     /// A repository at its upstream.

@@ -90,6 +90,8 @@ impl Fetcher {
         let (mut subjects, mut stored) = (Descent::new(self.store_tree(&cached, &Reference::Digest(image)).await?), 0);
         let mut failure = None;
         while let Some(subject) = subjects.next().filter(|_| failure.is_none()) {
+            // It may have been signed since it was last pulled.
+            self.forget_referrers(&cached, subject);
             let referrers = self.list(&cached, Some(subject)).await;
             let digests = referrers.names.iter().filter_map(|name| name.parse().ok()).map(Reference::Digest);
             // cosign's tags are for images, and each costs a request.
@@ -101,6 +103,9 @@ impl Fetcher {
             failure.clone_from(&referrers.error);
             for attachment in digests.chain(kinds.filter_map(|kind| kind.tag(&subject)).map(Reference::Tag)) {
                 stored += 1;
+                if let Reference::Tag(tag) = &attachment {
+                    self.forget_tag(&cached, tag.clone());
+                }
                 match self.store_tree(&cached, &attachment).await {
                     Ok(_) if stored > MANIFESTS_MAX => failure = Some(RemoteError::invalid("there are too many")),
                     Ok(manifests) => {

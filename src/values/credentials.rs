@@ -1,16 +1,15 @@
 //! Credentials for other registries, in the format of docker's `config.json`. No error repeats a part of the file.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
 use base64::Engine as _;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde_json::Value;
 
+use super::credential_helper::CredentialHelper;
 use super::pem::BASE64;
-use super::registry_host::registry_of;
-use super::{syntax, text};
+use super::registry_host::{DOCKER_HUB, registry_of};
+use super::{lenient, syntax, text};
 
 /// The prefix of a source that is an environment variable instead of a file.
 const IN_ENVIRONMENT: &str = "env:";
@@ -18,32 +17,46 @@ const IN_ENVIRONMENT: &str = "env:";
 /// The key that `docker login` writes for Docker Hub.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 
+/// The name with which a helper says that its secret is a refresh token.
+const TOKEN_NAME: &str = "<token>";
+
 /// The entries of one file.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct DockerConfig {
-    #[serde(default)]
-    auths: BTreeMap<String, AuthEntry>,
-    creds_store: Option<String>,
-    cred_helpers: Option<BTreeMap<String, IgnoredAny>>,
+pub(crate) struct DockerConfig(Value);
+
+/// What a client logs in with.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Secret {
+    /// A name and a password, encoded for Basic authentication.
+    Password(String),
+    /// `identitytoken`, which the login server exchanges for access tokens.
+    RefreshToken(String),
+    /// `registrytoken`, which the registry accepts as it is.
+    AccessToken(String),
 }
 
-#[derive(Deserialize)]
-struct AuthEntry {
-    auth: Option<String>,
-    username: Option<String>,
-    password: Option<String>,
+/// What a file has for an image.
+pub(crate) enum Stored {
+    Secret(Secret),
+    /// The name of a helper, and what to ask it about.
+    Helper {
+        name: String,
+        server: String,
+    },
 }
 
 /// Why there are no credentials for an image. It can still be pulled if it is public.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoCredentials {
     #[error("the credentials have no entry for this registry or repository")]
     NoEntry,
-    #[error("the entry in the credentials needs `auth` in base64, or `username` and `password`")]
+    #[error("the entry in the credentials needs `auth` in base64, `username` and `password`, or `identitytoken`")]
     Incomplete,
-    #[error("credential helpers (credsStore, credHelpers) are not supported: put the credentials into `auths`")]
-    Helper,
+    #[error("the credential helper has nothing for this registry")]
+    UnknownToHelper,
+    #[error("the credential helper has failed: {0}")]
+    HelperFailed(String),
+    #[error("the credential helper has failed; the node's log says why")]
+    HelperFailedOnNode,
 }
 
 impl DockerConfig {
@@ -61,46 +74,88 @@ impl DockerConfig {
     }
 
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let config: Self = syntax::json(text::bare(text))
-            .map_err(|cause| anyhow!("{cause}; expected the format that `docker login` writes"))?;
-        ensure!(config.creds_store.as_deref().is_none_or(str::is_empty), NoCredentials::Helper);
-        Ok(config)
+        let expected = "expected the format that `docker login` writes";
+        let config: Value = syntax::json(text::bare(text)).map_err(|cause| anyhow!("{cause}; {expected}"))?;
+        let has_entries = matches!(lenient::field(&config, "auths"), Value::Null | Value::Object(_));
+        ensure!(config.is_object() && has_entries, "{expected}");
+        Ok(Self(config))
     }
 
-    /// The credentials for `REGISTRY/REPOSITORY`, encoded for Basic authentication. The most specific entry wins; among
-    /// several spellings of it, a complete one, and then the one that `docker login` writes.
-    pub(crate) fn basic(&self, image: &str) -> Result<String, NoCredentials> {
+    /// The credentials for `REGISTRY/REPOSITORY`. The most specific entry wins; among several spellings of it, a complete
+    /// one, and then the one that `docker login` writes. Without a complete entry, a helper has them.
+    pub(crate) fn find(&self, image: &str) -> Result<Stored, NoCredentials> {
+        let host = image.split('/').next().unwrap_or_default();
         let image = place(image);
         let fits = |key: &str| {
             let place = place(key);
             image.starts_with(&place) || (key.starts_with("http://") && image.starts_with(&place.replace(":80/", "/")))
         };
-        let found = self.auths.iter().filter(|(key, _)| fits(key)).max_by_key(|(key, entry)| {
+        let found = self.entries("auths").filter(|(key, _)| fits(key)).max_by_key(|(key, entry)| {
             let place = place(key);
             let plain = place.trim_end_matches('/');
             let is_usual = *key == DOCKER_HUB_KEY || key.trim_end_matches('/').ends_with(&format!("//{plain}"));
-            (place.len(), entry.basic().is_some(), *key == plain, is_usual)
+            (place.len(), Secret::of_entry(entry).is_some(), *key == plain, is_usual)
         });
-        match found.map(|(_, entry)| entry.basic()) {
-            Some(Some(basic)) => Ok(basic),
-            _ if self.cred_helpers.iter().flatten().any(|(key, _)| fits(key)) => Err(NoCredentials::Helper),
-            Some(None) => Err(NoCredentials::Incomplete),
+        if let Some(secret) = found.and_then(|(_, entry)| Secret::of_entry(entry)) {
+            return Ok(Stored::Secret(secret));
+        }
+        // An empty name in `credHelpers` means the file, whatever `credsStore` says.
+        let own = self.entries("credHelpers").filter(|(key, _)| fits(key)).max_by_key(|(key, _)| place(key).len());
+        let helper = own.map_or(lenient::field(&self.0, "credsStore"), |(_, name)| name).as_str();
+        let is_hub = registry_of(host).is_ok_and(|registry| registry == DOCKER_HUB);
+        match helper.filter(|name| !name.is_empty()) {
+            Some(name) => {
+                Ok(Stored::Helper { name: name.into(), server: if is_hub { DOCKER_HUB_KEY } else { host }.into() })
+            }
+            None if found.is_some() => Err(NoCredentials::Incomplete),
             None => Err(NoCredentials::NoEntry),
         }
     }
+
+    /// Whether it names a helper for any registry.
+    pub(crate) fn names_helpers(&self) -> bool {
+        self.entries("credHelpers").next().is_some() || lenient::field(&self.0, "credsStore").as_str() > Some("")
+    }
+
+    fn entries(&self, name: &str) -> impl Iterator<Item = (&String, &Value)> {
+        lenient::field(&self.0, name).as_object().into_iter().flatten()
+    }
 }
 
-impl AuthEntry {
-    fn basic(&self) -> Option<String> {
-        // `base64` wraps long lines, and `echo` adds a line end to what it encodes.
-        let auth: String = self.auth.iter().flat_map(|auth| auth.split_whitespace()).collect();
-        let mut login = match auth.is_empty() {
-            true => format!("{}:{}", self.username.as_ref()?, self.password.as_ref()?).into_bytes(),
-            false => BASE64.decode(auth.replace('-', "+").replace('_', "/")).ok()?,
-        };
-        while login.pop_if(|last| matches!(last, b'\r' | b'\n')).is_some() {}
-        Some(BASE64.encode(login))
+impl Secret {
+    /// The answer of a helper.
+    pub(crate) fn of_helper(name: &str, secret: String) -> Self {
+        match name {
+            TOKEN_NAME => Self::RefreshToken(secret),
+            _ => Self::Password(BASE64.encode(format!("{name}:{secret}"))),
+        }
     }
+
+    fn of_entry(entry: &Value) -> Option<Self> {
+        let token = |name| lenient::text(entry, name).map(str::to_owned);
+        // Beside a token, `auth` only has a name. A password that is there nevertheless is used.
+        let login = login_of(entry);
+        let has_password =
+            login.as_ref().is_some_and(|login| login.iter().skip_while(|byte| **byte != b':').count() > 1);
+        let token = token("identitytoken").map(Self::RefreshToken).or(token("registrytoken").map(Self::AccessToken));
+        token.filter(|_| !has_password).or(login.map(|login| Self::Password(BASE64.encode(login))))
+    }
+}
+
+/// `NAME:PASSWORD`
+fn login_of(entry: &Value) -> Option<Vec<u8>> {
+    let part = |name| match lenient::field(entry, name) {
+        Value::Number(number) => Some(number.to_string()),
+        value => value.as_str().map(str::to_owned),
+    };
+    // `base64` wraps long lines, and `echo` adds a line end to what it encodes.
+    let auth: String = lenient::text(entry, "auth").into_iter().flat_map(str::split_whitespace).collect();
+    let mut login = match auth.is_empty() {
+        true => format!("{}:{}", part("username")?, part("password")?).into_bytes(),
+        false => BASE64.decode(auth.replace('-', "+").replace('_', "/")).ok()?,
+    };
+    while login.pop_if(|last| matches!(last, b'\r' | b'\n')).is_some() {}
+    Some(login)
 }
 
 /// What a key is for: the canonical name of its registry and its path, with a slash at the end.
@@ -129,29 +184,40 @@ pub(crate) fn check_source(source: &Path) -> Result<(), &'static str> {
     is_valid.then_some(()).ok_or("expected the full path of a file in the format of docker's config.json, or env:NAME")
 }
 
-/// Why the credentials in a source cannot be read on this machine. Blocks.
+/// Why the credentials in a source cannot be read on this machine, or the helper that it names for a host cannot run.
+/// Blocks.
 ///
 /// `None` if [`check_source`] refuses it, because the error would repeat it.
-pub(crate) fn why_unreadable(source: &Path) -> Option<anyhow::Error> {
+pub(crate) fn why_unreadable(source: &Path, host: &str) -> Option<anyhow::Error> {
     check_source(source).ok()?;
     // Reading a pipe could take forever, and would use up its content.
     if source.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         return None;
     }
-    DockerConfig::read(source).err()
+    let checked = DockerConfig::read(source).and_then(|config| {
+        let Ok(Stored::Helper { name, .. }) = config.find(host) else { return Ok(()) };
+        let helper = CredentialHelper::named(&name)?;
+        ensure!(helper.is_installed(), "{} names {helper}, which is not on the node's PATH", source.display());
+        Ok(())
+    });
+    checked.err()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
     fn login(config: Value, image: &str) -> Result<String, NoCredentials> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), format!("\u{feff}{config}\r\n")).unwrap();
-        let basic = DockerConfig::read(file.path()).unwrap().basic(image)?;
-        Ok(String::from_utf8(BASE64.decode(basic).unwrap()).unwrap())
+        Ok(match DockerConfig::read(file.path()).unwrap().find(image)? {
+            Stored::Secret(Secret::Password(basic)) => String::from_utf8(BASE64.decode(basic).unwrap()).unwrap(),
+            Stored::Secret(Secret::RefreshToken(token)) => format!("refresh {token}"),
+            Stored::Secret(Secret::AccessToken(token)) => format!("access {token}"),
+            Stored::Helper { name, server } => format!("ask {name} about {server}"),
+        })
     }
 
     /// The key whose entry is used.
@@ -198,25 +264,42 @@ mod tests {
     #[test]
     fn missing_credentials_have_a_reason() {
         for (config, reason) in [
-            (json!({"credHelpers": {"quay.io": "ecr-login"}}), NoCredentials::Helper),
+            (json!({"credHelpers": {"quay.io": ""}, "credsStore": "pass", "auths": null}), NoCredentials::NoEntry),
             (json!({"credHelpers": {"gcr.io": "gcloud"}}), NoCredentials::NoEntry),
             (json!({"auths": {"quay.io": {"username": "scott"}}}), NoCredentials::Incomplete),
         ] {
             assert_eq!(login(config, "quay.io/a"), Err(reason));
         }
-        assert!(DockerConfig::parse(r#"{"credsStore": "desktop"}"#).is_err());
+    }
+
+    #[test]
+    fn tokens_and_helpers_count_where_there_is_no_password() {
+        let entry = |entry: Value| json!({"auths": {"quay.io": entry, "other": null}, "credsStore": "pass"});
+        for (config, expected) in [
+            (entry(json!({"auth": BASE64.encode("0000:"), "identitytoken": "t"})), "refresh t"),
+            (entry(json!({"auth": null, "IdentityToken": "", "registrytoken": "t"})), "access t"),
+            (entry(json!({"Username": 7, "Password": "p", "identitytoken": "t"})), "7:p"),
+            (entry(json!({})), "ask pass about quay.io"),
+            (json!({"credHelpers": {"https://quay.io": "own"}, "credsStore": "pass"}), "ask own about quay.io"),
+        ] {
+            assert_eq!(login(config, "quay.io/a").as_deref(), Ok(expected));
+        }
+        let hub = login(json!({"credsStore": "pass"}), "registry-1.docker.io/library/a");
+        assert_eq!(hub, Ok(format!("ask pass about {DOCKER_HUB_KEY}")));
     }
 
     #[test]
     fn an_unreadable_source_is_explained_without_repeating_a_password() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("config.json");
-        let reason = |source: &Path| why_unreadable(source).map(|error| format!("{error:#}"));
+        let reason = |source: &Path| why_unreadable(source, "quay.io").map(|error| format!("{error:#}"));
         assert!(reason(&file).is_some_and(|reason| reason.contains("No such file")));
         std::fs::write(&file, "me:password").unwrap();
         assert!(reason(&file).is_some_and(|reason| reason.contains("JSON") && !reason.contains("password")));
         std::fs::write(&file, "{}").unwrap();
         assert_eq!(reason(&file), None);
+        std::fs::write(&file, r#"{"credHelpers": {"quay.io": "absent"}}"#).unwrap();
+        assert!(reason(&file).is_some_and(|reason| reason.contains("docker-credential-absent")));
         assert!(reason(folder.path()).is_some() && reason(Path::new("env:FLOTILLA_ABSENT")).is_some());
         assert_eq!(reason(Path::new("me:password")), None);
     }

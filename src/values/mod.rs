@@ -4,8 +4,10 @@
 //! `parse` reads everything that any release has accepted, with the same meaning. `check` is for new text: it refuses what
 //! can have no effect or is probably a mistake, and says what to write instead.
 
+pub(crate) mod credential_helper;
 pub(crate) mod credentials;
 pub(crate) mod duration;
+pub(crate) mod lenient;
 pub(crate) mod name;
 pub(crate) mod password;
 pub(crate) mod path;

@@ -21,6 +21,28 @@ pub(crate) fn server(text: &str) -> Result<Url, String> {
     })
 }
 
+/// Reads the URL of a registry, or of a folder in it. Returns what precedes `/v2/` in requests, and what precedes the names of
+/// repositories. A path is such a folder, except for the part before a segment `v2`.
+pub(crate) fn registry(text: &str) -> Result<(String, String), String> {
+    let url = parse(text).ok().filter(|url| !url.authority().contains('@') && url.query().is_none());
+    let url = url.ok_or("expected a URL without a password or a query, such as https://registry.example.com:5000")?;
+    let path = url.path().trim_end_matches("**").split('/').filter(|segment| !segment.is_empty());
+    let path: String = path.flat_map(|segment| ["/", segment]).chain(["/"]).collect();
+    let (root, folder) = path.split_once("/v2/").unwrap_or(("", &path[1..]));
+    Ok((format!("{}{root}", url.origin().ascii_serialization()), folder.to_owned()))
+}
+
+/// Reads a host to which a node sends requests for a document, and its port if it has one. A scheme is ignored.
+pub(crate) fn host(text: &str) -> Result<(String, Option<u16>), String> {
+    let address = bare(text).trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
+    let written = format!("http://{address}");
+    let host = server(&written).ok().and_then(|url| url.host_str().map(str::to_owned));
+    let host = host.filter(|host| !host.contains(['*', ',']));
+    let host = host.ok_or("expected a host without a wildcard or a path, such as s3.example.com or 10.0.0.7:9000")?;
+    receiver(&written)?;
+    Ok((host, address.rsplit_once(':').and_then(|(_, port)| port.parse().ok())))
+}
+
 /// Reads a URL to which a node sends requests for a document.
 pub(crate) fn receiver(text: &str) -> Result<Url, String> {
     let url = parse(text)?;
@@ -76,6 +98,27 @@ pub(crate) fn check_origin(text: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_is_a_folder_unless_it_precedes_v2() {
+        for (path, root, folder) in [
+            ("", "", ""),
+            ("/v2/", "", ""),
+            ("/hub", "", "hub/"),
+            ("/v2/proxy/hub/", "", "proxy/hub/"),
+            ("/repository/Hub/v2", "/repository/Hub", ""),
+        ] {
+            assert_eq!(registry(&format!("https://h{path}")), Ok((format!("https://h{root}"), folder.to_owned())));
+        }
+        assert!(registry("https://me:secret@h/hub").is_err());
+    }
+
+    #[test]
+    fn a_host_may_have_a_port() {
+        assert_eq!(host("https://S3.corp/"), Ok(("s3.corp".to_owned(), None)));
+        assert_eq!(host("[fd00::1]:80"), Ok(("[fd00::1]".to_owned(), Some(80))));
+        assert!(["", "a/b", "a, b", "me@a", "169.254.1.2"].iter().all(|text| host(text).is_err()));
+    }
 
     #[test]
     fn link_local_addresses_are_refused_in_every_spelling() {

@@ -16,7 +16,7 @@ use crate::fixture::flotilla;
 use crate::stand_in::Proxy;
 
 /// Writes a program that is `flotilla` with these variables.
-fn with_variables(folder: &Path, variables: &str) -> Result<PathBuf> {
+pub(crate) fn with_variables(folder: &Path, variables: &str) -> Result<PathBuf> {
     let program = folder.join("flotilla");
     let script = format!("#!/bin/sh\nexec env {variables} {} \"$@\"\n", binary()?.canonicalize()?.display());
     fs::write(&program, script)?;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use actix_web::dev::ServerHandle;
 use actix_web::web::{self, Data};
-use actix_web::{App, HttpRequest, HttpResponse, HttpServer};
+use actix_web::{App, HttpMessage as _, HttpRequest, HttpResponse, HttpServer};
 use anyhow::Result;
 use chaos_tests::cluster::{Cluster, Options};
 use parking_lot::Mutex;
 
 use crate::fixture::RUNTIME;
 
-/// Answers a request in place of the registry, or lets it pass.
+/// Answers a request in place of the registry, or lets it pass. Its body is among its extensions.
 type Rule = Box<dyn FnMut(&HttpRequest) -> Option<HttpResponse> + Send>;
 
 /// A proxy before a registry.
@@ -29,6 +29,7 @@ struct Shared {
 }
 
 async fn forward(shared: Data<Shared>, request: HttpRequest, body: web::Bytes) -> HttpResponse {
+    request.extensions_mut().insert(body.clone());
     let own = (shared.rule.lock())(&request);
     if let Some(own) = own {
         return own;

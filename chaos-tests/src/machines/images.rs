@@ -24,6 +24,20 @@ pub fn sleeper(note: &str) -> anyhow::Result<Image> {
     pack(Path::new("/bin/sleep"), "sleep", &[], settings)
 }
 
+/// An image with a file under this name, and with `cp`.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn with_file(file: &Path, name: &str) -> anyhow::Result<Image> {
+    let folder = tempfile::tempdir()?;
+    let copy = folder.path().join(name);
+    fs::create_dir_all(copy.parent().context("a folder")?)?;
+    fs::copy(file, copy)?;
+    let first = name.split('/').next().unwrap_or(name);
+    let others = ["--directory", folder.path().to_str().context("a path")?, first];
+    pack(Path::new("/bin/cp"), "cp", &others, json!({"Env": ["PATH=/"]}))
+}
+
 /// The image of `deploy/Dockerfile`, for a program that need not be static.
 ///
 /// # Errors

@@ -14,7 +14,8 @@ use crate::cluster::{Cluster, Options};
 use crate::image::random_bytes;
 use crate::workload::random;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1_800);
+pub(super) const REPOSITORY: &str = "big/blob";
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1_800);
 const PEAK_RSS_MIB: u64 = 150;
 
 /// Pushes a blob to one node in one PUT, and a quarter of its size in one PATCH without a length to another; pulls
@@ -36,9 +37,9 @@ async fn run(cluster: &Cluster, mib: u64, seed: u64) -> anyhow::Result<()> {
     check_peak_rss(cluster, PEAK_RSS_MIB)
 }
 
-async fn put(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
+pub(super) async fn put(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
     let began = Instant::now();
-    let location = with_query(&client.open_upload("big/blob").await?, &format!("digest={}", content.digest));
+    let location = with_query(&client.open_upload(REPOSITORY).await?, &format!("digest={}", content.digest));
     let length = Some(content.mib * MIB);
     let put = client.send_stream(Method::PUT, &location, &[OCTETS], length, content.body()).await?;
     put.expect(&[201])?;
@@ -48,7 +49,7 @@ async fn put(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
 
 async fn patch(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
     let began = Instant::now();
-    let location = client.open_upload("big/blob").await?;
+    let location = client.open_upload(REPOSITORY).await?;
     let patched = client.send_stream(Method::PATCH, &location, &[OCTETS], None, content.body()).await?;
     let location = patched.expect(&[202])?.location()?;
     client.close_upload(&location, &content.digest, Bytes::new()).await?.expect(&[201])?;
@@ -59,27 +60,27 @@ async fn patch(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
 async fn pull(client: &Client, content: &GeneratedBlob) -> anyhow::Result<()> {
     let began = Instant::now();
     // Compares the digest of what comes.
-    let size_bytes = client.pull_blob("big/blob", &content.digest).await?;
+    let size_bytes = client.pull_blob(REPOSITORY, &content.digest).await?;
     ensure!(size_bytes == content.mib * MIB, "{size_bytes} bytes came");
     println!("{} MiB pulled from another node: {}", content.mib, rate(content.mib, began));
     Ok(())
 }
 
-fn rate(mib: u64, began: Instant) -> String {
+pub(super) fn rate(mib: u64, began: Instant) -> String {
     let took = began.elapsed();
     format!("{took:.2?}, {:.0} MiB/s", mib as f64 / took.as_secs_f64())
 }
 
 /// Bytes that are made when they are needed: one random MiB, each time with its number in front.
 #[derive(Clone, Debug)]
-struct GeneratedBlob {
+pub(super) struct GeneratedBlob {
     block: Bytes,
-    mib: u64,
-    digest: String,
+    pub(super) mib: u64,
+    pub(super) digest: String,
 }
 
 impl GeneratedBlob {
-    async fn new(seed: u64, mib: u64) -> anyhow::Result<Self> {
+    pub(super) async fn new(seed: u64, mib: u64) -> anyhow::Result<Self> {
         let block = random_bytes(&mut random(seed, 6, 0), 1 << 20);
         let mut content = Self { block, mib, digest: String::new() };
         let hashed = content.clone();
@@ -92,6 +93,17 @@ impl GeneratedBlob {
         })
         .await?;
         Ok(content)
+    }
+
+    /// Whether these are its bytes at an offset.
+    pub(super) fn has_at(&self, offset: u64, bytes: &[u8]) -> bool {
+        let start = (offset % MIB) as usize;
+        let (now, rest) = bytes.split_at(bytes.len().min(self.block.len() - start));
+        let is_equal = match start {
+            ..8 => self.piece(offset / MIB)[start..].starts_with(now),
+            _ => self.block[start..].starts_with(now),
+        };
+        is_equal && (rest.is_empty() || self.has_at(offset + now.len() as u64, rest))
     }
 
     fn piece(&self, number: u64) -> Bytes {

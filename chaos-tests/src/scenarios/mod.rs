@@ -4,6 +4,7 @@
 mod admission;
 mod backup;
 mod big_blob;
+mod big_model;
 mod catch_up;
 mod ci_pushes;
 mod clients;
@@ -41,6 +42,7 @@ mod watch;
 pub use admission::{Size as AdmissionSize, admission};
 pub use backup::backup;
 pub use big_blob::big_blob;
+pub use big_model::big_model;
 pub use catch_up::{CatchUp, catch_up};
 pub use ci_pushes::ci_pushes;
 pub use clients::clients;

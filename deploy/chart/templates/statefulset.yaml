@@ -92,6 +92,19 @@ spec:
                 labelSelector:
                   {{- toYaml $selector | nindent 18 }}
         {{- end }}
+      {{- with .Values.upstreams.helperImage }}
+      initContainers:
+        - name: helpers
+          image: {{ quote . }}
+          command: [cp, -RLf, /helpers/., /copies]
+          resources:
+            {{- toYaml $.Values.resources | nindent 12 }}
+          securityContext:
+            {{- include "flotilla.securityContext" $ | nindent 12 }}
+          volumeMounts:
+            - name: helpers
+              mountPath: /copies
+      {{- end }}
       containers:
         - name: flotilla
           # `kubectl describe pod` shows why a node did not start.
@@ -196,6 +209,12 @@ spec:
               mountPath: /etc/flotilla/upstreams
               readOnly: true
             {{- end }}
+            {{- if .Values.upstreams.helperImage }}
+            # On the PATH that container runtimes give to an image without one.
+            - name: helpers
+              mountPath: /usr/local/bin
+              readOnly: true
+            {{- end }}
             {{- range $use, $secret := .Values.secretFiles }}
             {{- if $secret }}
             - name: secrets-of-{{ $use }}
@@ -233,6 +252,10 @@ spec:
             secretName: {{ . }}
             defaultMode: 288
             items: [{key: .dockerconfigjson, path: config.json}]
+        {{- end }}
+        {{- if .Values.upstreams.helperImage }}
+        - name: helpers
+          emptyDir: {}
         {{- end }}
         {{- range $use, $secret := .Values.secretFiles }}
         {{- if $secret }}

@@ -200,7 +200,7 @@ struct SourceManifests {
     parts: HashSet<Digest>,
     /// In the order of [`PromotionPlan::manifests`].
     manifests: Vec<(Digest, Option<ManifestRecord>)>,
-    /// Whether only an index that contains it has attachments.
+    /// Whether an index that contains it has attachments.
     depends_on_index: bool,
 }
 
@@ -228,7 +228,7 @@ impl SourceManifests {
                 open.extend(entries.into_iter().map(|entry| (entry, None)));
             }
         }
-        let depends_on_index = images.attachments(&image)?.is_empty() && !images.signed_containers(image)?.is_empty();
+        let depends_on_index = !images.signed_containers(image)?.is_empty();
         Ok(Self { parts: images.digests(image)?.into_iter().collect(), manifests, depends_on_index })
     }
 }

@@ -33,6 +33,7 @@ use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::output::{complain, counted, say};
 use crate::cli::progress::{Amount, ProgressBar};
 use crate::image::{Descent, Manifest, is_index};
+use crate::oci::manifest_document::ManifestDocument;
 use crate::oci::restore::Restore;
 use crate::remote::RemoteReferrer;
 use present::Present;
@@ -441,7 +442,12 @@ impl Import {
         manifest: Bytes,
         restore: Restore,
     ) -> anyhow::Result<()> {
-        let path = source.path(format!("/v2/{repository}/manifests/{digest}"), restore);
+        let path = format!("/v2/{repository}/manifests/{digest}");
+        let path = match ManifestDocument::parse(Some(media_type), &manifest) {
+            Ok(_) => source.path(path, restore),
+            // No client could push it.
+            Err(_) => restore.added_to(&path),
+        };
         let fill = |request: RequestBuilder| request.header(CONTENT_TYPE, media_type).body(manifest.clone());
         let put = api::patiently(async || self.request(Method::PUT, &path, fill).await).await;
         let advice = if restore.is_partial {

@@ -82,7 +82,7 @@ impl OtherRegistry {
         }
         let upstream = Upstream::at(&url, credentials);
         Ok(Self {
-            client: Arc::new(RemoteClient::new(Arc::new([upstream.clone()]), Observed::default(), true)),
+            client: Arc::new(RemoteClient::new(Arc::new([upstream.clone()]), Observed::default(), None)),
             upstream,
             manifests: Mutex::default(),
             missing,

@@ -11,6 +11,7 @@ use crate::cli::api::Query;
 use crate::cli::image_names;
 use crate::documents::image_reference::without_scheme;
 use crate::escape;
+use crate::values::name::looks_like_host;
 
 const OTHER_HOST: &str = "no image here has this name. If it should, add its host to registry_names in the settings";
 
@@ -34,6 +35,12 @@ pub(in crate::cli) struct Explain {
 
 impl Explain {
     pub(super) async fn run(mut self) -> anyhow::Result<()> {
+        let has_host = without_scheme(&self.image).split_once('/').is_some_and(|(host, _)| looks_like_host(host));
+        anyhow::ensure!(
+            has_host || !image_names::is_short(&self.image),
+            "without a host, {} is an image of Docker Hub: begin with the name of this registry, as a pod would",
+            self.image
+        );
         self.image = image_names::completed(&self.query.node, &self.image).await?;
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
         let (image, namespace) = (encoded(without_scheme(&self.image)), encoded(&self.namespace));

@@ -9,7 +9,7 @@ use reqwest::Url;
 use serde_json::{Map, Value};
 
 use super::Credentials;
-use super::helper::CredentialHelper;
+use crate::values::credential_helper::CredentialHelper;
 use crate::values::pem::BASE64;
 
 /// The fields of an entry in `auths` that belong to a login.
@@ -47,7 +47,7 @@ impl DockerStore {
     /// The helper for this host failed.
     pub(in crate::cli) fn get(&self, url: &Url) -> anyhow::Result<Option<Credentials>> {
         if let Some(helper) = self.helper(url)? {
-            return helper.get(url.authority());
+            return Ok(helper.get(url.authority())?.map(|(name, password)| Credentials { name, password }));
         }
         let entries = self.config.get("auths").and_then(Value::as_object).into_iter().flatten();
         let found = entries.filter(|(key, _)| is_for(key, url)).filter_map(|(key, entry)| Some((key, login(entry)?)));
@@ -61,7 +61,7 @@ impl DockerStore {
     pub(in crate::cli) fn put(&mut self, url: &Url, credentials: &Credentials) -> anyhow::Result<Option<PathBuf>> {
         let helper = self.helper(url)?;
         if let Some(helper) = &helper {
-            helper.store(url.authority(), credentials)?;
+            helper.store(url.authority(), &credentials.name, &credentials.password)?;
         }
         let auths = object_at(&mut self.config, "auths");
         // Other spellings would keep the former password.

@@ -2,7 +2,6 @@
 //! docker's store.
 
 mod docker;
-mod helper;
 mod registries;
 
 use std::io::ErrorKind;

@@ -71,7 +71,12 @@ impl Guard {
         // Clients choose how to log in by these responses, so they are the same where anonymous clients may pull.
         let is_general =
             repository.is_none() && matches!(needed, None | Some(Permission::Pull)) && !is_page(request.path());
-        if is_general && client.is_anonymous() && !client.has_token() {
+        // The handlers of these check the repository in the query.
+        let names_image = || {
+            matches!(request.path(), "/api/v1/inspection" | "/api/v1/resolve")
+                && request.query_string().contains("image=")
+        };
+        if is_general && client.is_anonymous() && !client.has_token() && !names_image() {
             return Err(log_in(HttpError::unauthorized("log in first"), None));
         }
         // An access token is for repositories, and says nothing else about its account.

@@ -111,6 +111,16 @@ impl Arrival {
         }
     }
 
+    /// How many bytes can be read.
+    pub(super) fn readable(&self) -> u64 {
+        self.progress.borrow().readable
+    }
+
+    /// Waits until the byte at an offset can be read, or never will be.
+    pub(super) async fn reaches(&self, offset: u64) {
+        let _ = self.progress.clone().wait_for(|progress| progress.readable > offset || progress.end.is_some()).await;
+    }
+
     /// Streams a part of the blob.
     pub(in crate::upstream) fn read(
         &self,
@@ -127,7 +137,7 @@ impl Arrival {
     }
 
     /// The first bytes of a range, fewer while many transfers run.
-    async fn piece(&self, range: &Range<u64>, transfer: &Transfer) -> io::Result<Bytes> {
+    pub(super) async fn piece(&self, range: &Range<u64>, transfer: &Transfer) -> io::Result<Bytes> {
         let ready = self.until(|progress| match &progress.end {
             _ if progress.readable > range.start => Some(Ok(progress.clone())),
             Some(Err(problem)) => Some(Err(problem.clone())),

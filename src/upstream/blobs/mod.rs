@@ -7,13 +7,15 @@
 //! ```
 //!
 //! - **Who waits:** clients ([`respond`]) and other nodes only read an [`arrival`]. A node has one for each blob, which one
-//!   task fills: the [`download`]. The last byte is held back until the digest has been verified.
+//!   task fills: the [`download`]. The last byte is held back until the digest has been verified. A range that
+//!   is far [`ahead`] of it comes from the upstream meanwhile.
 //! - **Who fetches:** the first reachable node in the placement order of the digest asks the upstream, and all others ask
 //!   that node ([`source`]). A node that reads from another one refuses such requests, so nodes never wait in a circle.
 //! - **If a node dies**, each download asks the next node for the rest, at the byte that it has reached ([`attempts`]). Its
 //!   clients only notice a pause.
 //! - **Who stores it:** the node that asked the upstream names the blob in the log. If it does not, the others do ([`keep`]).
 
+mod ahead;
 mod arrival;
 mod attempts;
 mod download;

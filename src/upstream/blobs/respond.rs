@@ -1,17 +1,19 @@
 //! Responds to a client with a blob while it arrives.
 
 use std::io;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use actix_web::body::SizedStream;
 use actix_web::http::StatusCode;
 use actix_web::http::header as response_header;
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use flotilla_storage::Digest;
 use futures::stream::{self};
 
-use super::{Arrival, PAUSE};
+use super::PAUSE;
+use super::ahead::RangeAhead;
 use crate::http::error::{Code, HttpError};
 use crate::http::request;
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
@@ -69,11 +71,19 @@ impl Fetcher {
             }
             tokio::time::sleep(PAUSE).await;
         };
-        size.map(|size| response(request, digest, &arrival, size)).transpose()
+        let Some(size) = size else { return Ok(None) };
+        let (mut response, range) = response(request, digest, size)?;
+        let length = range.end - range.start;
+        Ok(Some(match range.start {
+            0 => response.body(SizedStream::new(length, arrival.read(range))),
+            _ => response
+                .body(SizedStream::new(length, RangeAhead::new(self, cached, digest, arrival, size).read(range))),
+        }))
     }
 }
 
-fn response(request: &HttpRequest, digest: Digest, arrival: &Arrival, size: u64) -> Result<HttpResponse, HttpError> {
+/// The head of the response, and the bytes that it announces.
+fn response(request: &HttpRequest, digest: Digest, size: u64) -> Result<(HttpResponseBuilder, Range<u64>), HttpError> {
     let asked = request::header(request, response_header::RANGE).filter(|_| request.method() == "GET");
     let wanted = asked.map_or(RequestedRanges::Whole, |asked| ranges::parse(asked, size));
     let mut response = HttpResponse::Ok();
@@ -93,7 +103,7 @@ fn response(request: &HttpRequest, digest: Digest, arrival: &Arrival, size: u64)
         // A client must accept the whole content instead of several ranges.
         RequestedRanges::Parts(_) | RequestedRanges::Whole => 0..size,
     };
-    Ok(response.body(SizedStream::new(range.end - range.start, arrival.read(range))))
+    Ok((response, range))
 }
 
 fn blob_error(problem: RemoteError) -> HttpError {

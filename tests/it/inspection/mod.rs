@@ -128,9 +128,29 @@ fn nothing_that_a_pusher_attaches_hides_a_verified_finding() -> Result<()> {
         )
         .await?;
         subject.attest(&it.key, SCAN, &clean).await?;
-        says(it.cluster, "inspect app:v1 --findings", &["[verified] no findings", "No such findings", "!CVE"])
+        says(it.cluster, "inspect app:v1 --findings", &["[verified] no findings", "No findings to show", "!CVE"])
             .await
             .map(drop)
+    })
+}
+
+#[test]
+fn a_report_about_something_else_does_not_make_an_image_clean() -> Result<()> {
+    scanned(async |it| {
+        let of = |digest: &str| {
+            let mut report = scan(&[], "", 0);
+            report["scanner"]["result"]["Metadata"]["RepoDigests"] = json!([format!("r.example/app@{digest}")]);
+            report
+        };
+        it.subject().attest(&it.key, SCAN, &scan(&[OPENSSL], "", 1)).await?;
+        it.subject().attest(&it.key, SCAN, &of(&sha256(b"other"))).await?;
+        says(it.cluster, "inspect app:v1", &["[verified] 1 critical", "describes another image", "![verified] no"])
+            .await?;
+        it.subject().attest(&it.key, "https://example.com/secrets", &scan(&[], "", 0)).await?;
+        it.subject().attach("application/vnd.aquasec.trivy.report+json", "{\"Schema".to_owned(), json!({})).await?;
+        says(it.cluster, "inspect app:v1", &["[verified] 1 critical", "Scan without a readable result"]).await?;
+        it.subject().attest(&it.key, SCAN, &of(&it.digest)).await?;
+        says(it.cluster, "inspect app:v1 --findings", &["!CVE"]).await.map(drop)
     })
 }
 

@@ -75,6 +75,7 @@ fn missing_platforms_of_a_cached_image_are_fetched_or_refused() -> Result<()> {
         proxy.now(move |request| if request.path().ends_with(&arm) { status(404) } else { None });
         refuses(cluster, "promote hub.example/tool:v1 base/tool", "No tag was changed").await?;
         let [index, _, arm] = push_both(&origin.client(), "tool", "v2").await?;
+        says(cluster, "promote hub.example/tool:v2 base/tool", &["with 0 attachments"]).await?;
         key.sign(&origin.client(), "tool", &index).await?;
         says(cluster, "promote hub.example/tool:v2 base/tool", &["with 1 attachment"]).await?;
         proxy.now(|_| status(503));

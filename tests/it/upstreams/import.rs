@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Method, Way};
 use chaos_tests::cluster::{Cluster, Options, binary};
-use chaos_tests::distribution::Distribution;
+use chaos_tests::distribution::{Distribution, HTPASSWD};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::tools;
 use futures::future::try_join_all;
@@ -84,9 +84,6 @@ fn a_running_registry_is_imported() -> Result<()> {
         Ok(())
     })
 }
-
-/// The password `secret`.
-const HTPASSWD: &str = "ci:$2b$04$FNvZpC8l2gh065UWL398bOHfMmKF.GEo8hWxk2XYKl0Upjmzk14Qi\n";
 
 #[test]
 fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()> {

@@ -2,8 +2,13 @@
 
 mod eviction;
 mod import;
+mod logins;
 mod mirror;
+mod models;
+mod networks;
 mod proxy;
+mod served;
+mod tolerance;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -266,8 +271,8 @@ fn a_misbehaving_upstream_leaves_nothing_wrong() -> Result<()> {
         }
         proxy.now(Behaviour::Redirects("http://127.0.0.2/secret".into()));
         let refused = client.manifest("hub/app", "v1").await?;
-        is_error(&refused, &[503], &["UNAVAILABLE"])?;
-        ensure!(refused.text().contains("private address 127.0.0.2"), "{}", refused.text());
+        is_error(&refused, &[502], &["UNAVAILABLE"])?;
+        ensure!(refused.text().contains("add 127.0.0.2 to storage_hosts"), "{}", refused.text());
         proxy.now(Behaviour::Lies);
         is_error(&client.manifest("hub/app", "v1").await?, &[502], &["UNAVAILABLE"])?;
         let before = proxy.sent.load(Ordering::Relaxed);
@@ -293,7 +298,7 @@ fn a_misbehaving_upstream_leaves_nothing_wrong() -> Result<()> {
 
         // A page is no manifest.
         proxy.now(Behaviour::Redirects(format!("{}/metrics", cluster.node(0).url)));
-        is_error(&client.manifest("hub/app", "v1").await?, &[503], &["UNAVAILABLE"])?;
+        is_error(&client.manifest("hub/app", "v1").await?, &[502], &["UNAVAILABLE"])?;
 
         // Each attempt continues where the last one ended.
         proxy.now(Behaviour::Cuts(1_000_000));

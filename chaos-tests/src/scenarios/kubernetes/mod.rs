@@ -7,6 +7,7 @@ mod faults;
 mod installation;
 mod load;
 mod manual;
+mod models;
 mod operations;
 mod permissions;
 mod platforms;
@@ -63,6 +64,8 @@ enum Scenario {
     Documents,
     /// Uninstalling leaves nothing on the machines, and installing again brings the images back.
     Uninstall,
+    /// A pod mounts a model that the nodes fetch with the password from a credential helper.
+    Models,
     /// The commands in `docs/install` work.
     Manual,
     /// Machines, pods and Services only have IPv6 addresses.
@@ -103,6 +106,7 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>) 
         Scenario::Backups => backups::backups(on).await,
         Scenario::Documents => documents::documents(on).await,
         Scenario::Uninstall => operations::uninstall(on).await,
+        Scenario::Models => models::models(on).await,
         Scenario::Manual => manual::manual(on).await,
         Scenario::Ipv6 => platforms::ipv6(on).await,
         Scenario::RandomUser => platforms::random_user(on).await,
