@@ -92,13 +92,13 @@ impl Upstream {
         is_name.then_some(()).ok_or_else(|| "url: its path must be the beginning of a repository's name".to_owned())
     }
 
-    /// All images of the registry at a URL.
+    /// All images of the registry whose `/v2/` is below a URL.
     pub(crate) fn at(url: &Url, credentials: Option<PathBuf>) -> Self {
         let authority = url.authority();
         Self {
             images: format!("{authority}/**"),
             repositories: "**".to_owned(),
-            url: Some(url.origin().ascii_serialization()),
+            url: Some(format!("{}/v2", url.as_str().trim_end_matches('/'))),
             login_url: None,
             storage_hosts: Vec::new(),
             credentials,

@@ -334,7 +334,9 @@ fn explained(error: RemoteError, secret: Option<&Result<Secret, NoCredentials>>)
     let message = format!("{error} (asked anonymously, because {reason})");
     match reason {
         // It may work on another node.
-        NoCredentials::HelperFailedOnNode => RemoteError { answered: error.answered, ..RemoteError::of_node(message) },
+        NoCredentials::HelperFailedOnNode | NoCredentials::HelperIsSlow => {
+            RemoteError { answered: error.answered, ..RemoteError::of_node(message) }
+        }
         _ => RemoteError { message, ..error },
     }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::documents::upstreams::Upstream;
 use crate::values::credential_helper::CredentialHelper;
@@ -21,23 +21,44 @@ const FAILURE_LASTS: Duration = Duration::from_secs(5);
 /// A helper runs at most this often for a host, however many requests are refused.
 const RUNS_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a node waits for a helper. Clients give up after 30 seconds.
-const HELPER_LIMIT: Duration = Duration::from_secs(15);
+/// How long a helper may run on a node.
+const HELPER_LIMIT: Duration = Duration::from_secs(30);
 
-/// The last answer of a helper, and when it came. It is locked while the helper runs, so that it only runs once.
-type LastAnswer = Arc<tokio::sync::Mutex<Option<(Instant, Result<Secret, NoCredentials>)>>>;
+/// How long after its start requests wait for a helper, and for one that failed the last time. Three nodes may try in turn,
+/// and clients give up after 30 seconds.
+const WAITED_FOR: Duration = Duration::from_secs(8);
+const WAITED_FOR_AGAIN: Duration = Duration::from_secs(1);
+
+/// The runs of a helper for one host. There is only one at a time.
+#[derive(Default)]
+struct Runs {
+    /// The last answer, and when it came.
+    last: Option<(Instant, Result<Secret, NoCredentials>)>,
+    /// Until when requests wait for the run in progress, if there is one.
+    awaited_until: Option<tokio::time::Instant>,
+}
+
+impl Runs {
+    fn is_due(&self, since: Option<Instant>) -> bool {
+        self.awaited_until.is_none()
+            && self.last.as_ref().is_none_or(|(at, answer)| match answer {
+                Ok(_) => at.elapsed() > ANSWER_LASTS || since.is_some_and(|since| *at < since),
+                Err(_) => at.elapsed() > FAILURE_LASTS,
+            })
+    }
+}
 
 /// The credentials for the upstreams of one client.
 pub(super) struct Keychain {
     /// The data directory, if this is a node.
     data_dir: Option<PathBuf>,
     /// By the helper and the host that it was asked about.
-    answers: Mutex<HashMap<(String, String), LastAnswer>>,
+    runs: Mutex<HashMap<(String, String), watch::Sender<Runs>>>,
 }
 
 impl Keychain {
     pub(super) fn new(data_dir: Option<PathBuf>) -> Self {
-        Self { data_dir, answers: Mutex::default() }
+        Self { data_dir, runs: Mutex::default() }
     }
 
     /// The credentials for a repository; `None` if the upstream has no file of them. `since`: what a helper answered
@@ -56,42 +77,45 @@ impl Keychain {
         let stored = tokio::task::spawn_blocking(move || anyhow::Ok(read(&file, data_dir.as_deref())?.find(&image)));
         Ok(Some(match stored.await?? {
             Ok(Stored::Secret(secret)) => Ok(secret),
-            Ok(Stored::Helper { name, server }) => self.ask(name, server, since).await?,
+            Ok(Stored::Helper { name, server }) => self.ask(name, server, since).await,
             Err(reason) => Err(reason),
         }))
     }
 
     /// Whether any helper has been asked.
     pub(super) fn uses_helpers(&self) -> bool {
-        !self.answers.lock().is_empty()
+        !self.runs.lock().is_empty()
     }
 
-    async fn ask(
-        &self,
-        name: String,
-        server: String,
-        since: Option<Instant>,
-    ) -> anyhow::Result<Result<Secret, NoCredentials>> {
-        let last = self.answers.lock().entry((name.clone(), server.clone())).or_default().clone();
-        let mut last = last.lock_owned().await;
-        if let Some((at, answer)) = last.clone() {
-            let is_usable = match &answer {
-                Ok(_) => at.elapsed() < ANSWER_LASTS && since.is_none_or(|since| at > since),
-                Err(_) => at.elapsed() < FAILURE_LASTS,
-            };
-            if is_usable {
-                return Ok(answer);
+    async fn ask(&self, name: String, server: String, since: Option<Instant>) -> Result<Secret, NoCredentials> {
+        let runs = self.runs.lock().entry((name.clone(), server.clone())).or_default().clone();
+        let (mut changes, is_node) = (runs.subscribe(), self.data_dir.is_some());
+        runs.send_if_modified(|state| {
+            let is_due = state.is_due(since);
+            if is_due {
+                let has_failed = matches!(state.last, Some((_, Err(NoCredentials::HelperFailedOnNode))));
+                let wait = if has_failed { WAITED_FOR_AGAIN } else { WAITED_FOR };
+                let pause =
+                    state.last.as_ref().map_or(Duration::ZERO, |(at, _)| RUNS_EVERY.saturating_sub(at.elapsed()));
+                state.awaited_until = Some(tokio::time::Instant::now() + wait);
+                let runs = runs.clone();
+                // Not a blocking task, for which a node would wait when it stops.
+                std::thread::spawn(move || {
+                    std::thread::sleep(pause);
+                    let answer = run(&name, &server, is_node);
+                    runs.send_replace(Runs { last: Some((Instant::now(), answer)), awaited_until: None });
+                });
             }
-            tokio::time::sleep(RUNS_EVERY.saturating_sub(at.elapsed())).await;
-        }
-        let is_node = self.data_dir.is_some();
-        // The thread keeps the lock, even if this request is cancelled.
-        let asked = tokio::task::spawn_blocking(move || {
-            let answer = run(&name, &server, is_node);
-            *last = Some((Instant::now(), answer.clone()));
-            answer
+            is_due
         });
-        Ok(asked.await?)
+        let until = changes.borrow().awaited_until.filter(|_| is_node);
+        let ended = async { changes.wait_for(|state| state.awaited_until.is_none()).await.map(drop) };
+        let _ = match until {
+            Some(until) => tokio::time::timeout_at(until, ended).await.unwrap_or(Ok(())),
+            None => ended.await,
+        };
+        // An earlier password may still be valid.
+        runs.borrow().last.as_ref().map_or(Err(NoCredentials::HelperIsSlow), |(_, answer)| answer.clone())
     }
 }
 

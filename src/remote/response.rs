@@ -95,7 +95,11 @@ pub(super) fn unreachable(upstream: &Upstream, error: reqwest::Error) -> RemoteE
     // hyper does not export the type of this error.
     let message = match causes(error).split_once("tunnel error: ") {
         Some((_, reason)) => {
-            format!("{} cannot be reached through the proxy: {reason}{}", upstream.registry(), proxies::advice())
+            format!(
+                "{} cannot be reached through the proxy: {reason} ({address}){}",
+                upstream.registry(),
+                proxies::advice()
+            )
         }
         None => format!("{} cannot be reached: {failure} ({address})", upstream.registry()),
     };

@@ -364,7 +364,7 @@ impl Fetcher {
                 Err(RemoteError::new(StatusCode::CONFLICT, message))
             }
             Err(error) if error.status_code().is_client_error() && error.status_code() != StatusCode::FORBIDDEN => {
-                Err(wrong(&format!("is not valid: {}", error.message())))
+                Err(wrong(&format!("is refused: {}", error.message())))
             }
             // A quota, or no quorum.
             Err(error) => {

@@ -2,12 +2,14 @@
 //! through pipes.
 
 use std::fmt;
-use std::io::{Read as _, Write as _};
+use std::io::{Read, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
-use std::sync::mpsc;
+use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
 
 use super::lenient;
@@ -21,8 +23,9 @@ const ANSWER_MAX: u64 = 1 << 20;
 /// What a helper prints for a host that it does not know.
 const NOT_FOUND: &str = "credentials not found";
 
-/// How often to look whether a helper that has answered has also ended.
+/// How often to look whether a helper has ended, and how long reading its output may take after that.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+const READ_WITHIN: Duration = Duration::from_secs(2);
 
 /// A program on the `PATH`. All methods block.
 pub(crate) struct CredentialHelper {
@@ -39,7 +42,7 @@ impl CredentialHelper {
         Ok(Self { program: format!("docker-credential-{name}"), limit: LIMIT, is_attended: true })
     }
 
-    /// The same helper for a server: it has a shorter time limit, and cannot write to the log.
+    /// The same helper for a server: it has another time limit, and what it complains about becomes part of the error.
     pub(crate) fn unattended(self, limit: Duration) -> Self {
         Self { limit, is_attended: false, ..self }
     }
@@ -76,41 +79,67 @@ impl CredentialHelper {
     fn run(&self, action: &str, request: String) -> anyhow::Result<Option<Vec<u8>>> {
         let (began, mut command) = (Instant::now(), Command::new(&self.program));
         if !self.is_attended {
-            command.stderr(Stdio::null());
+            command.stderr(Stdio::piped()).process_group(0);
         }
         let child = command.arg(action).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = child.with_context(|| {
             format!(
-                "cannot run {self}: install it, or remove it from `credsStore` or `credHelpers` in docker's config.json"
+                "cannot run {self}: install it as an executable, or remove it from `credsStore` or `credHelpers` in docker's \
+                 config.json"
             )
         })?;
-        let (mut input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
-        let (sender, receiver) = mpsc::channel();
-        std::thread::spawn(move || {
+        let (output, errors) = (Printed::by(child.stdout.take()), Printed::by(child.stderr.take()));
+        if let Some(mut input) = child.stdin.take() {
             // If the helper does not read this, its exit status says why.
-            let _ = input.write_all(request.as_bytes());
-            drop(input);
-            let mut answer = Vec::new();
-            let _ = sender.send(output.take(ANSWER_MAX).read_to_end(&mut answer).map(|_| answer));
-        });
-        let answer = receiver.recv_timeout(self.limit);
+            std::thread::spawn(move || input.write_all(request.as_bytes()));
+        }
         while child.try_wait()?.is_none() && began.elapsed() < self.limit {
             std::thread::sleep(LOOK_EVERY);
         }
-        let (Ok(answer), Some(status)) = (answer, child.try_wait()?) else {
+        let Some(status) = child.try_wait()? else {
+            if !self.is_attended {
+                // A script's programs, too.
+                let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+            }
             let _ = child.kill().and_then(|()| child.wait());
             let guess = if self.is_attended { ": is its keychain locked?" } else { "" };
             bail!("{self} has not answered within {} s{guess}", self.limit.as_secs());
         };
-        let answer = answer?;
+        let answer = output.all();
         if status.success() {
             return Ok(Some(answer));
         }
-        let reason = String::from_utf8_lossy(&answer);
+        let printed = [answer, errors.all()].map(|printed| String::from_utf8_lossy(&printed).into_owned());
         // JSON is no reason, and may contain the password.
-        let reason = reason.split(['{', '\n']).next().unwrap_or_default();
-        ensure!(reason.contains(NOT_FOUND), "`{self} {action}` failed ({status}) {reason:.200}");
+        let reason = printed.each_ref().map(|printed| printed.split('{').next().unwrap_or_default().trim()).join(" ");
+        ensure!(reason.contains(NOT_FOUND), "`{self} {action}` failed ({status}) {:.400}", reason.trim());
         Ok(None)
+    }
+}
+
+/// What a program writes to a pipe.
+struct Printed(Receiver<Vec<u8>>);
+
+impl Printed {
+    fn by(pipe: Option<impl Read + Send + 'static>) -> Self {
+        let (sender, receiver) = mpsc::channel();
+        if let Some(mut pipe) = pipe.map(|pipe| pipe.take(ANSWER_MAX)) {
+            std::thread::spawn(move || {
+                let mut piece = [0; 4096];
+                while let Ok(length @ 1..) = pipe.read(&mut piece)
+                    && sender.send(piece[..length].to_vec()).is_ok()
+                {}
+            });
+        }
+        Self(receiver)
+    }
+
+    /// Call this once the program has ended. It may have left the pipe open in a daemon.
+    fn all(self) -> Vec<u8> {
+        let until = Instant::now() + READ_WITHIN;
+        std::iter::from_fn(|| self.0.recv_timeout(until.saturating_duration_since(Instant::now())).ok())
+            .flatten()
+            .collect()
     }
 }
 

@@ -57,6 +57,8 @@ pub(crate) enum NoCredentials {
     HelperFailed(String),
     #[error("the credential helper has failed; the node's log says why")]
     HelperFailedOnNode,
+    #[error("the credential helper has not answered yet")]
+    HelperIsSlow,
 }
 
 impl DockerConfig {

@@ -25,7 +25,9 @@ pub(crate) fn server(text: &str) -> Result<Url, String> {
 /// repositories. A path is such a folder, except for the part before a segment `v2`.
 pub(crate) fn registry(text: &str) -> Result<(String, String), String> {
     let url = parse(text).ok().filter(|url| !url.authority().contains('@') && url.query().is_none());
-    let url = url.ok_or("expected a URL without a password or a query, such as https://registry.example.com:5000")?;
+    let url = url.ok_or(
+        "expected a URL with a scheme, and without a password or a query, such as https://registry.example.com:5000",
+    )?;
     let path = url.path().trim_end_matches("**").split('/').filter(|segment| !segment.is_empty());
     let path: String = path.flat_map(|segment| ["/", segment]).chain(["/"]).collect();
     let (root, folder) = path.split_once("/v2/").unwrap_or(("", &path[1..]));

@@ -69,8 +69,11 @@ impl OtherRegistry {
     /// # Errors
     /// The URL is invalid.
     pub(super) fn open(url: &str, credentials: Option<PathBuf>, missing: Missing) -> anyhow::Result<Self> {
-        let url =
-            crate::values::url::server(url).map_err(|reason| anyhow!("{reason}; choose images with --repository"))?;
+        let (root, folder) = crate::values::url::registry(url).map_err(|reason| anyhow!("{reason}"))?;
+        ensure!(
+            folder.is_empty(),
+            "choose images with --repository, not with a path. If the API is below a path, end the URL with /v2"
+        );
         if let Some(file) = &credentials {
             // The error would repeat it.
             let is_login = file.to_str().is_some_and(|text| text.contains(':') && !text.starts_with("env:"));
@@ -80,7 +83,7 @@ impl OtherRegistry {
             );
             DockerConfig::read(file).context("--credentials")?;
         }
-        let upstream = Upstream::at(&url, credentials);
+        let upstream = Upstream::at(&root.parse()?, credentials);
         Ok(Self {
             client: Arc::new(RemoteClient::new(Arc::new([upstream.clone()]), Observed::default(), None)),
             upstream,

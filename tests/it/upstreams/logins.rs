@@ -20,12 +20,21 @@ use super::served::{challenge, header, is_refused, pull_tag, serve, server, with
 use crate::fixture::{SOON, command, succeeds};
 use crate::kubeconfig::with_variables;
 
-/// Notes what it is asked about, and prints the file `answer`.
-const HELPER: &str = "#!/bin/sh\ncd \"${0%/*}\"\necho \"$1 $(cat)\" >> asked\ncat answer\n";
+/// Notes what it is asked about, and prints the file `answer`. It leaves a process behind that has its output open.
+const HELPER: &str = "#!/bin/sh\ncd \"${0%/*}\"\necho \"$1 $(cat)\" >> asked\nsleep 10 &\ncat answer\n";
 
 fn upstream(url: &str, credentials: &Path) -> String {
     let entry = json!({"images": "hub.example/**", "repositories": "hub/**", "url": url, "credentials": credentials});
     json!({"kind": "settings", "upstreams": [entry]}).to_string()
+}
+
+/// Nodes that find this script as the helper `cloud`.
+fn with_helper(folder: &Path, script: &str) -> Result<Options> {
+    let helper = folder.join("docker-credential-cloud");
+    fs::write(&helper, script)?;
+    fs::set_permissions(helper, Permissions::from_mode(0o755))?;
+    let program = with_variables(folder, &format!("PATH={}:/usr/bin:/bin", folder.display()))?;
+    Ok(Options { binary: Some(program), ..Options::default() })
 }
 
 /// Exchanges the refresh token `r&t` for an access token, as Azure does.
@@ -80,13 +89,30 @@ fn an_identity_token_is_exchanged_and_follows_no_redirect() -> Result<()> {
 }
 
 #[test]
+fn a_helper_that_hangs_does_not_keep_public_images_from_being_pulled() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let options = with_helper(folder.path(), "#!/bin/sh\nexec sleep 20\n")?;
+    with_server(options, async |cloud, cluster| {
+        let (image, file) = (Image::random(&mut rand::rng(), &[2_000]), folder.path().join("config.json"));
+        let served = image.clone();
+        cloud.now(move |request| match (request.path(), header(request, "authorization")) {
+            ("/token", "") => Some(HttpResponse::Ok().json(json!({"token": "t"}))),
+            (_, "") => Some(challenge("Bearer realm=\"/token\"")),
+            _ => Some(serve(&served, request)),
+        });
+        fs::write(&file, json!({"credsStore": "cloud"}).to_string())?;
+        cluster.client().apply(&upstream(&cloud.url, &file)).await?;
+        pull_tag(&cluster.client(), "hub/app", &image).await?;
+        ensure!(cluster.node(0).log().contains("has not answered yet"), "the node has waited for its end");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_helper_renews_the_password_of_the_host_that_it_is_named_for() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = |name: &str| folder.path().join(name);
-    fs::write(place("docker-credential-cloud"), HELPER)?;
-    fs::set_permissions(place("docker-credential-cloud"), Permissions::from_mode(0o755))?;
-    let program = with_variables(folder.path(), &format!("PATH={}:/usr/bin:/bin", folder.path().display()))?;
-    with_server(Options { binary: Some(program), ..Options::default() }, async |cloud, cluster| {
+    with_server(with_helper(folder.path(), HELPER)?, async |cloud, cluster| {
         let (client, image) = (cluster.client(), Image::random(&mut rand::rng(), &[2_000]));
         let host = cloud.url.trim_start_matches("http://");
         fs::write(place("config.json"), json!({"credHelpers": {host: "cloud"}}).to_string())?;
@@ -113,6 +139,7 @@ fn a_helper_renews_the_password_of_the_host_that_it_is_named_for() -> Result<()>
         fs::remove_file(place("answer"))?;
         cloud.now(|_| Some(challenge("Basic realm=\"r\"")));
         is_refused(&client, "hub/broken", 503, "the credential helper has failed").await?;
+        ensure!(cluster.node(0).log().contains("cat: answer"), "the log lacks its complaint");
 
         let (other, asked) = (server()?, fs::read_to_string(place("asked"))?);
         other.now(|_| Some(challenge("Basic realm=\"r\"")));

@@ -15,7 +15,7 @@ use chaos_tests::{ports, tools};
 use serde_json::{Value, json};
 
 use super::served::{challenge, header, pull_tag, serve, server, with_server};
-use crate::fixture::{SOON, tags_of};
+use crate::fixture::{SOON, succeeds, tags_of};
 use crate::kubeconfig::with_variables;
 use crate::stand_in::Proxy;
 
@@ -101,6 +101,7 @@ fn nested_upstreams_and_their_storage_are_reached_through_a_proxy_with_a_login()
                 ensure!(tags_of(&client, repository).await? == ["v1"]);
                 pull_tag(&client, repository, &image).await?;
             }
+            succeeds(cluster, &["import", &format!("{}/repository/Quay/v2", nexus.url), "--repository", "app"]).await?;
             reaches_storage(nexus, cluster, "127.0.0.1").await
         };
         company.judged(pulled.await)?;

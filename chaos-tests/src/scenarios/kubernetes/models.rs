@@ -20,12 +20,14 @@ const HELPERS: &str = "localhost/helpers:1";
 const ACCESS: &str = "kind: access\nrules: [{who: [anonymous], may: pull, repositories: ['models/**']}]";
 
 pub(super) async fn models(on: &Installation) -> anyhow::Result<()> {
-    let needed = ["containerd", "docker-registry", "docker-credential-test"];
-    let Some([containerd, distribution, helper]) = tools::find(needed)? else { return Ok(()) };
+    let needed = ["containerd", "containerd-shim-runc-v2", "docker-registry", "docker-credential-test"];
+    let Some([containerd, shim, distribution, helper]) = tools::find(needed)? else { return Ok(()) };
     let machine = &on.cluster.all[0];
     say("a machine gets containerd 2 and image volumes", async {
-        fs::copy(containerd, machine.file("/usr/bin/containerd.new")?)?;
-        machine.run("mv /usr/bin/containerd.new /usr/bin/containerd").await?;
+        for (program, name) in [(containerd, "containerd"), (shim, "containerd-shim-runc-v2")] {
+            fs::copy(program, machine.file("/usr/bin/new")?)?;
+            machine.run(&format!("mv /usr/bin/new /usr/bin/{name}")).await?;
+        }
         fs::write(machine.file("/etc/default/kubelet")?, "KUBELET_EXTRA_ARGS=--feature-gates=ImageVolume=true\n")?;
         machine.power_off().await?;
         machine.power_on().await
