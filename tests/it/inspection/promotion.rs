@@ -102,6 +102,14 @@ fn a_promotion_needs_pull_at_the_source_and_push_at_the_target() -> Result<()> {
         }
         let page = writer.get("/ui/repositories/team/app?image=v1").await?.text();
         super::contains(&page, &["flotilla promote team/app:v1", "!flotilla tag delete", "!>Runs<"])?;
+        root.apply("kind: access\nrules: [{who: [anonymous], may: pull, repositories: [team/copy]}]").await?;
+        for (image, status) in [("team/copy:v1", 200), ("team/app:v1", 401)] {
+            cluster
+                .client_of(cluster.node(0))
+                .get(&format!("/api/v1/inspection?image={image}"))
+                .await?
+                .expect(&[status])?;
+        }
         says(
             cluster,
             &format!("audit --digest team/app:v1 --secret-file {}", cluster.secret_file().display()),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use actix_web::body::SizedStream;
+use actix_web::body::{BodyStream, SizedStream, to_bytes};
 use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse};
 use anyhow::{Context as _, Result, ensure};
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use chaos_tests::cluster::Options;
 use chaos_tests::image::{Image, OCI_MANIFEST, sha256};
 use chaos_tests::wait::until_ok;
+use futures::stream;
 use serde_json::{Value, json};
 
 use super::served::{challenge, header, pull_tag, serve, with_server};
@@ -78,7 +79,7 @@ const LOGINS: [(&str, &str, &str); 6] = [
     ("negative", "Basic realm=/, Bearer realm=\"@\"", "{\"token\": \"t\", \"expires_in\": -1}\n\n"),
 ];
 
-const OTHERS: [&str; 3] = ["reformatted", "headless", "compressing"];
+const OTHERS: [&str; 5] = ["reformatted", "headless", "lengthless", "compressing", "picky"];
 
 fn oddly(image: &Image, request: &HttpRequest) -> HttpResponse {
     let (case, mut response) = (case_of(request), serve(image, request));
@@ -101,8 +102,14 @@ fn oddly(image: &Image, request: &HttpRequest) -> HttpResponse {
             response.set_body([&image.manifest[..], b"\n"].concat()).map_into_boxed_body()
         }
         ("headless", "HEAD") => {
-            let nothing = futures::stream::empty::<std::io::Result<Bytes>>();
+            let nothing = stream::empty::<std::io::Result<Bytes>>();
             response.set_body(SizedStream::new(0, nothing)).map_into_boxed_body()
+        }
+        ("lengthless", _) => {
+            response.map_body(|_, body| BodyStream::new(stream::once(to_bytes(body)))).map_into_boxed_body()
+        }
+        ("picky", _) if request.path().ends_with("/list") && header(request, "accept").contains("manifest") => {
+            HttpResponse::NotAcceptable().finish()
         }
         ("compressing", _) if header(request, "accept-encoding") != "identity" => {
             HttpResponse::Ok().insert_header(("content-encoding", "gzip")).body(&b"\x1f\x8b\x08"[..])
