@@ -126,7 +126,7 @@ impl RemoteClient {
             Err(error)
                 if error.status == StatusCode::FORBIDDEN.as_u16()
                     && upstream.credentials.is_some()
-                    && (self.keychain.uses_helpers() || (had_login && error.answered == Some(403))) =>
+                    && (self.keychain.has_helper(upstream) || (had_login && error.answered == Some(403))) =>
             {
                 self.logins.forget(&key);
                 Box::pin(self.send_once(request, path, &key, Some(began))).await

@@ -52,7 +52,7 @@ impl Runs {
 pub(super) struct Keychain {
     /// The data directory, if this is a node.
     data_dir: Option<PathBuf>,
-    /// By the helper and the host that it was asked about.
+    /// By the host of an upstream and the name of its helper.
     runs: Mutex<HashMap<(String, String), watch::Sender<Runs>>>,
 }
 
@@ -77,18 +77,25 @@ impl Keychain {
         let stored = tokio::task::spawn_blocking(move || anyhow::Ok(read(&file, data_dir.as_deref())?.find(&image)));
         Ok(Some(match stored.await?? {
             Ok(Stored::Secret(secret)) => Ok(secret),
-            Ok(Stored::Helper { name, server }) => self.ask(name, server, since).await,
+            Ok(Stored::Helper { name, server }) => self.ask(upstream.host(), name, server, since).await,
             Err(reason) => Err(reason),
         }))
     }
 
-    /// Whether any helper has been asked.
-    pub(super) fn uses_helpers(&self) -> bool {
-        !self.runs.lock().is_empty()
+    /// Whether a helper has been asked about this upstream.
+    pub(super) fn has_helper(&self, upstream: &Upstream) -> bool {
+        let host = upstream.host();
+        self.runs.lock().keys().any(|(known, _)| *known == host)
     }
 
-    async fn ask(&self, name: String, server: String, since: Option<Instant>) -> Result<Secret, NoCredentials> {
-        let runs = self.runs.lock().entry((name.clone(), server.clone())).or_default().clone();
+    async fn ask(
+        &self,
+        host: String,
+        name: String,
+        server: String,
+        since: Option<Instant>,
+    ) -> Result<Secret, NoCredentials> {
+        let runs = self.runs.lock().entry((host, name.clone())).or_default().clone();
         let (mut changes, is_node) = (runs.subscribe(), self.data_dir.is_some());
         runs.send_if_modified(|state| {
             let is_due = state.is_due(since);

@@ -161,10 +161,12 @@ async fn means_the_same(case: &Path, former: &Path) -> Result<()> {
     fs::write(folder.path().join("policies/a.yaml"), "kind: policy\nname: initial\nmode: warn\ndefault: approve\n")?;
     let config = folder.path().join("flotilla.toml");
     let text = fs::read_to_string(case)?.replace("/etc/flotilla", &folder.path().to_string_lossy());
-    fs::write(&config, text)?;
+    fs::write(&config, &text)?;
     let config = config.to_str().context("a path")?;
     let [before, now] = [settings(former, config)?, settings(&binary()?, config)?];
     for (key, value) in before {
+        // A higher default refuses nothing that was accepted.
+        let value = if key == "max_blob_size" && !text.contains(&key) { "\"2048GiB\"".to_owned() } else { value };
         ensure!(now.get(&key) == Some(&value), "{key} was {value}, and is {:?}", now.get(&key));
     }
 
@@ -242,6 +244,10 @@ async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
         if let Some(explanation) = body.as_object_mut().filter(|_| path.contains("/admission/")) {
             // A field that 0.11.0 does not have.
             explanation.retain(|name, _| name != "repository");
+        }
+        if let Some(plan) = body.as_object_mut().filter(|_| path.contains("/retention/plan")) {
+            // Fields that releases before 0.14 do not have.
+            plan.retain(|name, _| !name.contains("scans"));
         }
         found.insert(path, format!("{} {body}", reply.status));
     }
