@@ -121,7 +121,8 @@ impl Life {
 
     async fn push(&mut self, repository: Repository, tag: Option<Tag>, manifest: Manifest) -> Result<()> {
         let model = &mut self.model;
-        let parts = manifest.tree().into_iter().map(|part| (repository, part));
+        let tree = manifest.tree();
+        let parts = tree.iter().map(|part| (repository, *part));
         if repository.is_cached() {
             model.upstream.manifests.extend(parts);
             model.upstream.tags.extend(tag.map(|tag| ((repository, tag), manifest)));
@@ -132,6 +133,9 @@ impl Life {
         let moves = |tag: Tag| model.held.tag(repository, tag).is_some_and(|current| current != manifest);
         let is_refused = tag.is_some_and(|tag| model.documents.is_immutable(tag) && moves(tag));
         self.world.registry.push(repository, tag, manifest).await?.expect(&[if is_refused { 403 } else { 201 }])?;
+        // A manifest that is pushed again counts as pulled.
+        let repeated = parts.clone().filter(|place| model.held.manifests.contains(place));
+        model.past.requested.extend(repeated.map(|place| (place, model.now)));
         model.past.needed.extend(parts.map(|place| (place, model.now)));
         model.past.blob_needed.extend(manifest.blobs().into_iter().map(|blob| ((repository, blob), model.now)));
         Ok(())
