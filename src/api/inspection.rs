@@ -16,7 +16,7 @@ use crate::http::record::HandlerNotes;
 use crate::http::request::query;
 use crate::http::revision::{answer, at_revision};
 use crate::http::view::{Repository, View};
-use crate::inspection::{Inspection, Listing, PATIENCE, Role, Wanted};
+use crate::inspection::{AttachmentRole, Inspection, PATIENCE, Wanted, WantedRows};
 use crate::node::Node;
 
 /// The most findings and packages in a response.
@@ -44,7 +44,7 @@ pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -
     request.extensions_mut().insert(HandlerNotes { also: vec![image.name.to_string()], ..HandlerNotes::default() });
     let digest = image.digest().await.map_err(|error| freshness.missing(error))?;
     let [findings, packages] = ["findings", "packages"].map(|name| query(&request, name).map(String::from));
-    let (view, listing) = (View::of(&request)?, Listing { findings, packages, limit: ROWS_MAX });
+    let (view, listing) = (View::of(&request)?, WantedRows { findings, packages, limit: ROWS_MAX });
     let users = node.running.users(&view, false).await;
     let body = node.inspector.examine(&view, PATIENCE, move |examiner| {
         let mut found =
@@ -108,7 +108,7 @@ pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -
         for (tag, TagRecord { digest, .. }) in records {
             if !repository.images().is_attachment_tag(&tag, &digest)? {
                 let found =
-                    examiner.inspect(&repository, (Some(&tag), digest), Wanted::Signatures, &Listing::default())?;
+                    examiner.inspect(&repository, (Some(&tag), digest), Wanted::Signatures, &WantedRows::default())?;
                 tags.push(DescribedTag::of(&tag, found));
             }
             if !examiner.has_time() {
@@ -129,7 +129,8 @@ pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -
 
 impl DescribedTag {
     fn of(tag: &Tag, found: Inspection) -> Self {
-        let signatures = found.attachments.iter().filter(|one| one.role == Role::Signature && one.about.is_empty());
+        let signatures =
+            found.attachments.iter().filter(|one| one.role == AttachmentRole::Signature && one.about.is_empty());
         let mut signers = Vec::from_iter(signatures.flat_map(|one| one.signers.clone()));
         signers.sort();
         signers.dedup();

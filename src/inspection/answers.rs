@@ -17,7 +17,7 @@ use crate::timestamp::rfc3339;
 
 /// Which rows of the reports to list.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Listing {
+pub(crate) struct WantedRows {
     /// Those that contain this text; `None` for no list.
     pub(crate) findings: Option<String>,
     pub(crate) packages: Option<String>,
@@ -148,7 +148,7 @@ impl Examiner {
     }
 
     /// The first findings, and whether there are more. Unverified ones come last, so they cannot push others off a page.
-    pub(super) fn findings(&self, found: &mut Attachments, listing: &Listing) -> (Vec<ListedFinding>, bool) {
+    pub(super) fn findings(&self, found: &mut Attachments, listing: &WantedRows) -> (Vec<ListedFinding>, bool) {
         let Some(search) = listing.findings.as_deref().map(str::to_lowercase) else { return (Vec::new(), false) };
         let mut first = FirstRows::new(listing.limit);
         self.each_table(
@@ -177,7 +177,7 @@ impl Examiner {
     }
 
     /// The first packages by name, and whether there are more.
-    pub(super) fn packages(&self, found: &mut Attachments, listing: &Listing) -> (Vec<ListedPackage>, bool) {
+    pub(super) fn packages(&self, found: &mut Attachments, listing: &WantedRows) -> (Vec<ListedPackage>, bool) {
         let Some(search) = listing.packages.as_deref().map(str::to_lowercase) else { return (Vec::new(), false) };
         let mut first = FirstRows::new(listing.limit);
         self.each_table(

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Examiner;
-use super::answers::{ListedFinding, ListedPackage, Listing};
+use super::answers::{ListedFinding, ListedPackage, WantedRows};
 use super::attachments::{Attachments, PlacedFile};
 use super::search::{AttachedFile, Wanted};
 use super::summary::{ImageSummary, platform_name};
@@ -72,7 +72,7 @@ pub(crate) struct Inspection {
 /// What an attachment is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub(crate) enum AttachmentRole {
     Signature,
     Provenance,
     Scan,
@@ -83,7 +83,7 @@ pub(crate) enum Role {
 /// A signature, a report or another file that is attached to an image.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Attachment {
-    pub(crate) role: Role,
+    pub(crate) role: AttachmentRole,
     /// Such as `SBOM (SPDX)`.
     pub(crate) title: String,
     /// Such as `linux/arm64` or `its index`; empty if it is about the whole image.
@@ -135,7 +135,7 @@ impl Examiner {
         repository: &Repository,
         (tag, digest): (Option<&Tag>, Digest),
         wanted: Wanted,
-        listing: &Listing,
+        listing: &WantedRows,
     ) -> Result<Inspection, StorageError> {
         let (name, registry) = (repository.name(), self.registry());
         let mut found = self.attachments(Some(name), digest, wanted);
@@ -205,7 +205,7 @@ impl Attachment {
             manifest: file.manifest,
             blob: file.layer.as_ref().map(|layer| layer.digest),
             bytes: file.layer.as_ref().map_or(0, |layer| layer.size),
-            statement_type: if has_statement && role != Role::Signature {
+            statement_type: if has_statement && role != AttachmentRole::Signature {
                 file.kind().to_owned()
             } else {
                 String::new()
@@ -221,33 +221,39 @@ impl Attachment {
             packages: report.packages,
             build: report.build.or(certified_build),
             is_partial: report.is_partial,
-            is_current: placed.has_current_findings || (role == Role::Sbom && placed.has_current_packages),
+            is_current: placed.has_current_findings || (role == AttachmentRole::Sbom && placed.has_current_packages),
         }
     }
 }
 
 /// What a file is, by its content or else by its labels.
-fn named(file: &AttachedFile) -> (Role, String) {
+fn named(file: &AttachedFile) -> (AttachmentRole, String) {
     let report = file.report.as_deref().cloned().unwrap_or_default();
     let is_signed = file.layer.as_ref().and_then(Layer::of).is_some();
     let name = file.layer.as_ref().map(|layer| layer.annotation(TITLE)).filter(|name| !name.is_empty());
     match short_type(file.kind()) {
-        _ if report.findings.is_some() => (Role::Scan, format!("Scan ({})", report.format)),
-        _ if report.packages.is_some() && report.format != "Trivy" => (Role::Sbom, format!("SBOM ({})", report.format)),
-        _ if report.format == "SLSA" => (Role::Provenance, "Provenance (SLSA)".to_owned()),
-        kind if kind == APPROVAL || (kind.is_empty() && is_signed) => (Role::Signature, "Signature".to_owned()),
-        kind if kind == "vuln" || report.format == "Trivy" => (Role::Scan, "Scan without a readable result".to_owned()),
+        _ if report.findings.is_some() => (AttachmentRole::Scan, format!("Scan ({})", report.format)),
+        _ if report.packages.is_some() && report.format != "Trivy" => {
+            (AttachmentRole::Sbom, format!("SBOM ({})", report.format))
+        }
+        _ if report.format == "SLSA" => (AttachmentRole::Provenance, "Provenance (SLSA)".to_owned()),
+        kind if kind == APPROVAL || (kind.is_empty() && is_signed) => {
+            (AttachmentRole::Signature, "Signature".to_owned())
+        }
+        kind if kind == "vuln" || report.format == "Trivy" => {
+            (AttachmentRole::Scan, "Scan without a readable result".to_owned())
+        }
         "" if report.format.is_empty()
             && [file.label.media_type.as_str(), name.unwrap_or_default()].into_iter().any(names_scan) =>
         {
-            (Role::Scan, "Scan without a readable result".to_owned())
+            (AttachmentRole::Scan, "Scan without a readable result".to_owned())
         }
         "" => {
             let of_layer = file.layer.as_ref().map(|layer| layer.media_type.as_str()).unwrap_or("Attachment");
             let kind = if file.label.media_type.is_empty() { of_layer } else { &file.label.media_type };
-            (Role::Other, name.unwrap_or(kind).chars().take(TITLE_MAX).collect())
+            (AttachmentRole::Other, name.unwrap_or(kind).chars().take(TITLE_MAX).collect())
         }
-        kind => (Role::Other, format!("Attestation ({kind})")),
+        kind => (AttachmentRole::Other, format!("Attestation ({kind})")),
     }
 }
 

@@ -1,6 +1,6 @@
 //! An inspection in plain words, for the pages and the command line alike.
 
-use super::description::{Attachment, Inspection, Role};
+use super::description::{Attachment, AttachmentRole, Inspection};
 use crate::reports::Build;
 
 /// How many digits of a commit are shown where there is little room.
@@ -113,7 +113,7 @@ impl Inspection {
         facts
     }
 
-    fn valid(&self, role: Role) -> impl Iterator<Item = &Attachment> {
+    fn valid(&self, role: AttachmentRole) -> impl Iterator<Item = &Attachment> {
         self.attachments.iter().filter(move |one| one.role == role && one.objection.is_none())
     }
 
@@ -127,7 +127,7 @@ impl Inspection {
 
     /// Who has signed it, the verified signatures first. There is always at least one fact.
     pub(crate) fn signed(&self) -> Vec<Fact> {
-        let mut signatures = Vec::from_iter(self.valid(Role::Signature));
+        let mut signatures = Vec::from_iter(self.valid(AttachmentRole::Signature));
         signatures.sort_by_key(|one| (one.signers.is_empty(), !one.about.is_empty()));
         let (mut facts, mut whole) = (Vec::<Fact>::new(), Vec::new());
         for one in signatures {
@@ -155,7 +155,7 @@ impl Inspection {
             whole.extend(one.about.is_empty().then_some(author));
         }
         if facts.is_empty() {
-            let mut invalid = self.attachments.iter().filter(|one| one.role == Role::Signature);
+            let mut invalid = self.attachments.iter().filter(|one| one.role == AttachmentRole::Signature);
             let text = invalid
                 .find_map(|one| one.objection.as_ref())
                 .map(|why| format!("no: a signature does not count, because {why}"));
@@ -167,7 +167,7 @@ impl Inspection {
     fn built(&self) -> Vec<Fact> {
         let attested = self.attachments.iter().filter(|one| one.objection.is_none()).filter_map(|one| {
             let origin = match one.role {
-                Role::Signature => format!("certificate of the signature {}", one.author()),
+                AttachmentRole::Signature => format!("certificate of the signature {}", one.author()),
                 _ => format!("provenance, {}", one.origin()),
             };
             Some((one.build.as_ref()?, origin, one.assurance()))
@@ -207,7 +207,7 @@ impl Inspection {
     fn scanned(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
         for (one, counts) in
-            self.valid(Role::Scan).filter(|one| one.is_current).filter_map(|one| Some((one, one.findings?)))
+            self.valid(AttachmentRole::Scan).filter(|one| one.is_current).filter_map(|one| Some((one, one.findings?)))
         {
             let result = match (one.is_partial, counts.each().next()) {
                 (true, None) => "no readable findings".to_owned(),
@@ -224,7 +224,7 @@ impl Inspection {
         let mut unreadable = self
             .attachments
             .iter()
-            .filter(|one| one.role == Role::Scan && (one.findings.is_none() || one.objection.is_some()));
+            .filter(|one| one.role == AttachmentRole::Scan && (one.findings.is_none() || one.objection.is_some()));
         let is_newer = |one: &&Attachment| {
             let mut rivals =
                 facts.iter().filter(|fact| one.signers.is_empty() || fact.assurance == Assurance::Verified);
@@ -260,9 +260,10 @@ impl Inspection {
     fn listed(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
         // A scan can list all packages, too.
-        let is_needed =
-            |scan: &&Attachment| self.valid(Role::Sbom).all(|sbom| sbom.signers.is_empty() && !scan.signers.is_empty());
-        let lists = self.valid(Role::Scan).filter(is_needed).chain(self.valid(Role::Sbom));
+        let is_needed = |scan: &&Attachment| {
+            self.valid(AttachmentRole::Sbom).all(|sbom| sbom.signers.is_empty() && !scan.signers.is_empty())
+        };
+        let lists = self.valid(AttachmentRole::Scan).filter(is_needed).chain(self.valid(AttachmentRole::Sbom));
         for one in lists.filter(|one| one.is_current && one.packages.is_some()) {
             let (count, least) = (one.packages.unwrap_or_default(), if one.is_partial { "at least " } else { "" });
             let text = format!(

@@ -2,7 +2,7 @@
 //!
 //! Lenient where documents differ in practice (unknown fields, `null` for an empty list). Strict where a wrong reading
 //! would accept a broken image, and where other parsers may read something else ([`unambiguous`]). What other registries
-//! serve may have further flaws that clients overlook ([`Source`]).
+//! serve may have further flaws that clients overlook ([`ManifestSource`]).
 
 mod unambiguous;
 
@@ -82,7 +82,7 @@ pub(crate) struct ManifestDocument {
 
 /// Where a document comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum ManifestSource {
     /// A client, which can correct it.
     #[default]
     Pushed,
@@ -99,18 +99,18 @@ impl ManifestDocument {
     /// # Errors
     /// Why it is not valid.
     pub(crate) fn parse(content_type: Option<&str>, bytes: &[u8]) -> Result<Self, Reason> {
-        Self::parse_from(Source::Pushed, content_type, bytes)
+        Self::parse_from(ManifestSource::Pushed, content_type, bytes)
     }
 
     /// As [`ManifestDocument::parse`], for a document from any source.
-    pub(crate) fn parse_from(source: Source, content_type: Option<&str>, bytes: &[u8]) -> Result<Self, Reason> {
+    pub(crate) fn parse_from(source: ManifestSource, content_type: Option<&str>, bytes: &[u8]) -> Result<Self, Reason> {
         let text = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
         let fields = Fields::parse(text).map(|fields| Fields { source, ..fields });
         let inner = fields.as_ref().map_or(Ok(None), |fields| read_text("mediaType", fields.media_type))?;
         let outer = content_type.map(without_parameters).filter(|outer| !outer.is_empty() && !GENERIC.contains(outer));
         // Static file servers and object stores send what they guess.
         let is_useful = |outer: &&str| inner.is_none() && *outer != S3_DEFAULT && check_media_type(outer).is_ok();
-        let outer = outer.filter(|outer| source == Source::Pushed || is_useful(outer));
+        let outer = outer.filter(|outer| source == ManifestSource::Pushed || is_useful(outer));
         let media_type = match (outer, inner) {
             (Some(outer), Some(inner)) if outer != inner => {
                 return Err(format!("Content-Type is {outer}, but mediaType in the document is {inner}"));
@@ -152,7 +152,7 @@ impl ManifestDocument {
     fn image(media_type: String, fields: &Fields<'_>) -> Result<Self, Reason> {
         check_absent("manifests", fields.manifests, "an image manifest")?;
         let config = fields.descriptor("config", fields.config)?;
-        if config.is_none() && (fields.source == Source::Pushed || fields.layers.is_none()) {
+        if config.is_none() && (fields.source == ManifestSource::Pushed || fields.layers.is_none()) {
             return Err("config is missing".into());
         }
         let layers = fields.descriptors("layers", fields.layers)?;
@@ -175,7 +175,7 @@ impl ManifestDocument {
     /// Adds the fields that images and indexes share.
     fn referring(self, fields: &Fields<'_>, config_type: Option<String>) -> Result<Self, Reason> {
         let version = fields.schema_version.map_or("0", RawValue::get);
-        if version != "2" && (fields.source == Source::Pushed || !matches!(version, "0" | "2.0" | "\"2\"")) {
+        if version != "2" && (fields.source == ManifestSource::Pushed || !matches!(version, "0" | "2.0" | "\"2\"")) {
             return Err("schemaVersion is not 2".into());
         }
         self.with_subject(fields, config_type)
@@ -243,7 +243,7 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de Raw
 #[serde(default, rename_all = "camelCase")]
 struct Fields<'a> {
     #[serde(skip)]
-    source: Source,
+    source: ManifestSource,
     #[serde(borrow)]
     schema_version: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -272,7 +272,7 @@ impl<'a> Fields<'a> {
     /// Parses the descriptor in the field `at`, if there is one.
     fn descriptor(&self, at: &str, value: Option<&RawValue>) -> Result<Option<Descriptor>, Reason> {
         let Some(value) = value else { return Ok(None) };
-        if self.source == Source::Pushed {
+        if self.source == ManifestSource::Pushed {
             let Object(descriptor) = read::<Object<Descriptor>>(at, value)?;
             return if descriptor.size < 0 { Err(format!("{at}: size is negative")) } else { Ok(Some(descriptor)) };
         }

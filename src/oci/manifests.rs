@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::content::{self, Content};
 use super::extract::Reference;
-use super::manifest_document::{ManifestDocument, Source};
+use super::manifest_document::{ManifestDocument, ManifestSource};
 use super::restore::Restore;
 use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
 use super::{blocked, condition, nesting, past};
@@ -146,7 +146,7 @@ pub(crate) async fn put(
     let bytes =
         read_body(request, payload, limit, pause, &mut memory).await.map_err(|error| error.if_too_large(too_large))?;
     let restore = Restore::of(request)?;
-    let source = restore.map_or(Source::Pushed, |_| Source::Served);
+    let source = restore.map_or(ManifestSource::Pushed, |_| ManifestSource::Served);
     let (digest, document) = examine(oci, &reference, source, content_type, bytes.clone()).await?;
 
     let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
@@ -256,7 +256,8 @@ pub(crate) async fn store(
     bytes: Bytes,
     origin: Origin,
 ) -> Result<(), HttpError> {
-    let (_, document) = examine(oci, &Reference::Digest(digest), Source::Served, media_type, bytes.clone()).await?;
+    let (_, document) =
+        examine(oci, &Reference::Digest(digest), ManifestSource::Served, media_type, bytes.clone()).await?;
     let (tags, condition) = tag.map_or((Vec::new(), None), |(tag, condition)| (vec![tag], Some(condition)));
     let put = ManifestPut { tags, condition, ..described(repository, digest, &bytes, document) };
     let stored = propose(oci, put, &bytes, |put| command(oci, put, origin == Origin::Upstream, false)).await?;
@@ -286,7 +287,7 @@ fn tag_parameters(request: &HttpRequest) -> Result<Vec<Tag>, HttpError> {
 async fn examine(
     oci: &Oci,
     reference: &Reference,
-    source: Source,
+    source: ManifestSource,
     content_type: Option<String>,
     bytes: Bytes,
 ) -> Result<(Digest, ManifestDocument), HttpError> {

@@ -19,7 +19,7 @@ use crate::http::guard::Guard;
 use crate::http::request::{client, query};
 use crate::http::view::{Repository, View};
 use crate::image::Artifact;
-use crate::inspection::{ImageSummary, Inspection, Listing, Wanted};
+use crate::inspection::{ImageSummary, Inspection, Wanted, WantedRows};
 use crate::node::Node;
 use crate::oci::extract::encoded;
 use crate::values::version::Version;
@@ -116,7 +116,7 @@ pub(super) async fn show(
         }
         let (page, mut rows) = (wanted.read(&listed)?, Vec::<(Tag, Inspection)>::new());
         for (tag, TagRecord { digest, .. }) in &page.tags {
-            let mut found = examiner.inspect(&listed, (Some(tag), *digest), Wanted::Newest, &Listing::default())?;
+            let mut found = examiner.inspect(&listed, (Some(tag), *digest), Wanted::Newest, &WantedRows::default())?;
             users.add_to(&mut found, &listed.images().versions_in_pods(*digest)?);
             rows.push((tag.clone(), found));
         }

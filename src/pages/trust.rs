@@ -11,7 +11,7 @@ use super::{address, ago_at, capitalized, limited, short};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
 use crate::http::view::{Repository, View};
-use crate::inspection::{Assurance, Attachment, Fact, Inspection, Listing, PATIENCE, Role};
+use crate::inspection::{Assurance, Attachment, AttachmentRole, Fact, Inspection, PATIENCE, WantedRows};
 use crate::node::Node;
 use crate::oci::extract::encoded;
 
@@ -23,12 +23,12 @@ const ROWS: usize = 1000;
 const BRIEFS_MAX: usize = 8;
 
 /// Which rows a request asks for.
-pub(super) fn listing(request: &HttpRequest) -> Listing {
+pub(super) fn listing(request: &HttpRequest) -> WantedRows {
     let text = |text: std::borrow::Cow<'_, str>| limited(text.trim()).to_owned();
     match (query(request, "findings").map(text), query(request, "packages").map(text)) {
-        (None, None) => Listing { findings: Some(String::new()), packages: None, limit: FIRST_ROWS },
-        (Some(search), _) => Listing { findings: Some(search), packages: None, limit: ROWS },
-        (None, packages) => Listing { findings: None, packages, limit: ROWS },
+        (None, None) => WantedRows { findings: Some(String::new()), packages: None, limit: FIRST_ROWS },
+        (Some(search), _) => WantedRows { findings: Some(search), packages: None, limit: ROWS },
+        (None, packages) => WantedRows { findings: None, packages, limit: ROWS },
     }
 }
 
@@ -105,7 +105,7 @@ pub(super) fn list(
     repository: &Repository,
     reference: &str,
     inspection: &Inspection,
-    listing: &Listing,
+    listing: &WantedRows,
 ) -> Option<Markup> {
     let cut = html! { p.count { "Only the first " (ROWS) " are shown. Search for others, or download the report." } };
     let unread = html! { @if let Some(reason) = &inspection.unread { p.notice { "This list may be incomplete: " (reason) "." } } };
@@ -167,7 +167,8 @@ pub(super) fn sections(repository: &Repository, reference: &str, inspection: &In
 }
 
 fn attachment(one: &Attachment, now_ms: u64) -> Markup {
-    let is_replaced = matches!(one.role, Role::Scan | Role::Sbom) && !one.is_current && one.objection.is_none();
+    let is_replaced =
+        matches!(one.role, AttachmentRole::Scan | AttachmentRole::Sbom) && !one.is_current && one.objection.is_none();
     html! { tr {
         td.wrap {
             a href=(address(&one.repository, one.manifest)) { bdi { (one.title) } }

@@ -19,7 +19,7 @@ use super::response::{ANSWER_MAX, RESPONSE_TIMEOUT, accepted, read, refused};
 use super::{Metrics, RemoteError, redirects};
 use crate::documents::authorities;
 use crate::documents::upstreams::Upstream;
-use crate::values::credentials::{NoCredentials, Secret};
+use crate::values::credentials::{NoCredentials, RemoteLogin};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -229,7 +229,7 @@ impl RemoteClient {
         &self,
         request: &RemoteRequest<'_>,
         challenge: Option<Challenge>,
-        secret: Option<&Result<Secret, NoCredentials>>,
+        secret: Option<&Result<RemoteLogin, NoCredentials>>,
     ) -> Result<Option<Authorization>, RemoteError> {
         if let (Some(Err(reason)), registry) = (secret, request.upstream.registry())
             && self.anonymous.lock().insert(registry.to_owned())
@@ -243,9 +243,9 @@ impl RemoteClient {
             );
         }
         match (challenge, secret.and_then(|secret| secret.as_ref().ok())) {
-            (_, Some(Secret::AccessToken(token))) => Ok(Some(Authorization::token(token))),
+            (_, Some(RemoteLogin::AccessToken(token))) => Ok(Some(Authorization::token(token))),
             (Some(challenge), secret) => self.token(request, &challenge, secret).await.map(Some),
-            (None, Some(Secret::Password(password))) => Ok(Some(Authorization::basic(password))),
+            (None, Some(RemoteLogin::Password(password))) => Ok(Some(Authorization::basic(password))),
             (None, _) => Ok(None),
         }
     }
@@ -254,12 +254,12 @@ impl RemoteClient {
         &self,
         request: &RemoteRequest<'_>,
         challenge: &Challenge,
-        secret: Option<&Secret>,
+        secret: Option<&RemoteLogin>,
     ) -> Result<Authorization, RemoteError> {
         let (upstream, http) = (request.upstream, self.http(request.upstream)?);
         self.check_realm(upstream, &challenge.realm)?;
         let asked = match secret {
-            Some(Secret::RefreshToken(token)) => {
+            Some(RemoteLogin::RefreshToken(token)) => {
                 let mut form = form_urlencoded::Serializer::new(String::new());
                 form.extend_pairs([
                     ("grant_type", "refresh_token"),
@@ -269,14 +269,15 @@ impl RemoteClient {
                 let form = form.extend_pairs(&challenge.wanted).finish();
                 http.post(challenge.realm.clone()).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
             }
-            Some(Secret::Password(password)) => {
+            Some(RemoteLogin::Password(password)) => {
                 http.get(challenge.url()).header(AUTHORIZATION, Authorization::basic(password).header)
             }
-            Some(Secret::AccessToken(_)) | None => http.get(challenge.url()),
+            Some(RemoteLogin::AccessToken(_)) | None => http.get(challenge.url()),
         };
         let answer = self.follow(upstream, asked.timeout(RESPONSE_TIMEOUT)).await?;
         // OAuth 2 refuses a token with 400.
-        let is_expired = matches!(secret, Some(Secret::RefreshToken(_))) && answer.status() == StatusCode::BAD_REQUEST;
+        let is_expired =
+            matches!(secret, Some(RemoteLogin::RefreshToken(_))) && answer.status() == StatusCode::BAD_REQUEST;
         if (wants_login(&answer) && secret.is_some()) || is_expired {
             return Err(refused_credentials(upstream));
         }
@@ -329,7 +330,7 @@ fn wants_login(answer: &Response) -> bool {
 }
 
 /// Adds to a refusal why the request had no credentials.
-fn explained(error: RemoteError, secret: Option<&Result<Secret, NoCredentials>>) -> RemoteError {
+fn explained(error: RemoteError, secret: Option<&Result<RemoteLogin, NoCredentials>>) -> RemoteError {
     let (Some(Err(reason)), true) = (secret, error.status == StatusCode::FORBIDDEN.as_u16()) else { return error };
     let message = format!("{error} (asked anonymously, because {reason})");
     match reason {

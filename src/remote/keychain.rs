@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::documents::upstreams::Upstream;
 use crate::values::credential_helper::CredentialHelper;
-use crate::values::credentials::{DockerConfig, NoCredentials, Secret, Stored};
+use crate::values::credentials::{DockerConfig, NoCredentials, RemoteLogin, Stored};
 
 /// How long the answer of a helper is used. Helpers do not say when it expires.
 const ANSWER_LASTS: Duration = Duration::from_secs(60);
@@ -33,7 +33,7 @@ const WAITED_FOR_AGAIN: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct Runs {
     /// The last answer, and when it came.
-    last: Option<(Instant, Result<Secret, NoCredentials>)>,
+    last: Option<(Instant, Result<RemoteLogin, NoCredentials>)>,
     /// Until when requests wait for the run in progress, if there is one.
     awaited_until: Option<tokio::time::Instant>,
 }
@@ -71,12 +71,12 @@ impl Keychain {
         upstream: &Upstream,
         repository: &str,
         since: Option<Instant>,
-    ) -> anyhow::Result<Option<Result<Secret, NoCredentials>>> {
+    ) -> anyhow::Result<Option<Result<RemoteLogin, NoCredentials>>> {
         let Some(file) = upstream.credentials.clone() else { return Ok(None) };
         let (image, data_dir) = (format!("{}/{repository}", upstream.host()), self.data_dir.clone());
         let stored = tokio::task::spawn_blocking(move || anyhow::Ok(read(&file, data_dir.as_deref())?.find(&image)));
         Ok(Some(match stored.await?? {
-            Ok(Stored::Secret(secret)) => Ok(secret),
+            Ok(Stored::Login(secret)) => Ok(secret),
             Ok(Stored::Helper { name, server }) => self.ask(upstream.host(), name, server, since).await,
             Err(reason) => Err(reason),
         }))
@@ -94,7 +94,7 @@ impl Keychain {
         name: String,
         server: String,
         since: Option<Instant>,
-    ) -> Result<Secret, NoCredentials> {
+    ) -> Result<RemoteLogin, NoCredentials> {
         let runs = self.runs.lock().entry((host, name.clone())).or_default().clone();
         let (mut changes, is_node) = (runs.subscribe(), self.data_dir.is_some());
         runs.send_if_modified(|state| {
@@ -128,24 +128,21 @@ impl Keychain {
 
 /// Reads a file of credentials. Blocks.
 fn read(file: &Path, data_dir: Option<&Path>) -> anyhow::Result<DockerConfig> {
+    let config = DockerConfig::read(file)?;
     // Otherwise, a document could name a helper through a blob that somebody has pushed.
-    if let (Some(Ok(data_dir)), Ok(real)) = (data_dir.map(Path::canonicalize), file.canonicalize())
-        && real.starts_with(data_dir)
-    {
-        return DockerConfig::read(file).and_then(|config| {
-            ensure!(!config.names_helpers(), "{}: a file that names helpers must be outside data_dir", file.display());
-            Ok(config)
-        });
+    if let (Some(Ok(data_dir)), Ok(real)) = (data_dir.map(Path::canonicalize), file.canonicalize()) {
+        let is_allowed = !real.starts_with(data_dir) || !config.names_helpers();
+        ensure!(is_allowed, "{}: a file that names helpers must be outside data_dir", file.display());
     }
-    DockerConfig::read(file)
+    Ok(config)
 }
 
 /// Asks a helper. Blocks.
-fn run(name: &str, server: &str, is_node: bool) -> Result<Secret, NoCredentials> {
+fn run(name: &str, server: &str, is_node: bool) -> Result<RemoteLogin, NoCredentials> {
     let helper = CredentialHelper::named(name);
     let answer = helper.and_then(|helper| if is_node { helper.unattended(HELPER_LIMIT) } else { helper }.get(server));
     match answer {
-        Ok(Some((name, secret))) => Ok(Secret::of_helper(&name, secret)),
+        Ok(Some((name, secret))) => Ok(RemoteLogin::of_helper(&name, secret)),
         Ok(None) => Err(NoCredentials::UnknownToHelper),
         Err(error) if is_node => {
             // Only operators should learn what it has printed.

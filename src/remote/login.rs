@@ -27,7 +27,7 @@ impl Authorization {
 
     /// A token from a file of credentials.
     pub(super) fn token(token: &str) -> Self {
-        Self { header: format!("Bearer {token}"), ..Self::basic("") }
+        Self { header: format!("Bearer {token}"), until: Instant::now() + Duration::from_secs(TOKEN_LIFETIME) }
     }
 
     /// Reads the response of a login server.

@@ -16,7 +16,7 @@ use crate::http::error::{Code, HttpError};
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::image::Manifest;
 use crate::oci::extract::Reference;
-use crate::oci::manifest_document::{ManifestDocument, Source};
+use crate::oci::manifest_document::{ManifestDocument, ManifestSource};
 use crate::oci::manifests::{self, Origin};
 use crate::remote::{Fault, RemoteError, RemoteManifest};
 
@@ -371,7 +371,7 @@ impl Fetcher {
                 tracing::warn!(%error, repository = %cached.repository, %digest, "cannot keep a fetched manifest");
                 let text = body.clone();
                 let parsed = blocking(move || {
-                    ManifestDocument::parse_from(Source::Served, media_type.as_deref(), text.as_bytes())
+                    ManifestDocument::parse_from(ManifestSource::Served, media_type.as_deref(), text.as_bytes())
                 });
                 let media_type = parsed.await?.map_err(|reason| wrong(&format!("is not valid: {reason}")))?.media_type;
                 Ok(Fetched { unkept: Some(Unkept { digest, media_type, body }), ..Fetched::default() })

@@ -25,7 +25,7 @@ pub(crate) struct DockerConfig(Value);
 
 /// What a client logs in with.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) enum Secret {
+pub(crate) enum RemoteLogin {
     /// A name and a password, encoded for Basic authentication.
     Password(String),
     /// `identitytoken`, which the login server exchanges for access tokens.
@@ -36,7 +36,7 @@ pub(crate) enum Secret {
 
 /// What a file has for an image.
 pub(crate) enum Stored {
-    Secret(Secret),
+    Login(RemoteLogin),
     /// The name of a helper, and what to ask it about.
     Helper {
         name: String,
@@ -96,10 +96,10 @@ impl DockerConfig {
             let place = place(key);
             let plain = place.trim_end_matches('/');
             let is_usual = *key == DOCKER_HUB_KEY || key.trim_end_matches('/').ends_with(&format!("//{plain}"));
-            (place.len(), Secret::of_entry(entry).is_some(), *key == plain, is_usual)
+            (place.len(), RemoteLogin::of_entry(entry).is_some(), *key == plain, is_usual)
         });
-        if let Some(secret) = found.and_then(|(_, entry)| Secret::of_entry(entry)) {
-            return Ok(Stored::Secret(secret));
+        if let Some(secret) = found.and_then(|(_, entry)| RemoteLogin::of_entry(entry)) {
+            return Ok(Stored::Login(secret));
         }
         // An empty name in `credHelpers` means the file, whatever `credsStore` says.
         let own = self.entries("credHelpers").filter(|(key, _)| fits(key)).max_by_key(|(key, _)| place(key).len());
@@ -124,7 +124,7 @@ impl DockerConfig {
     }
 }
 
-impl Secret {
+impl RemoteLogin {
     /// The answer of a helper.
     pub(crate) fn of_helper(name: &str, secret: String) -> Self {
         match name {
@@ -215,9 +215,9 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), format!("\u{feff}{config}\r\n")).unwrap();
         Ok(match DockerConfig::read(file.path()).unwrap().find(image)? {
-            Stored::Secret(Secret::Password(basic)) => String::from_utf8(BASE64.decode(basic).unwrap()).unwrap(),
-            Stored::Secret(Secret::RefreshToken(token)) => format!("refresh {token}"),
-            Stored::Secret(Secret::AccessToken(token)) => format!("access {token}"),
+            Stored::Login(RemoteLogin::Password(basic)) => String::from_utf8(BASE64.decode(basic).unwrap()).unwrap(),
+            Stored::Login(RemoteLogin::RefreshToken(token)) => format!("refresh {token}"),
+            Stored::Login(RemoteLogin::AccessToken(token)) => format!("access {token}"),
             Stored::Helper { name, server } => format!("ask {name} about {server}"),
         })
     }

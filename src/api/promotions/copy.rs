@@ -7,7 +7,7 @@ use flotilla_storage::Digest;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use uuid::Uuid;
 
-use super::plan::{PromotionPlan, Route};
+use super::plan::{PromotionPlan, PromotionRoute};
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::oci::manifests::{self, Origin};
@@ -16,7 +16,7 @@ use crate::oci::manifests::{self, Origin};
 const AT_ONCE: usize = 8;
 
 pub(super) async fn copy(node: &Node, plan: &PromotionPlan) -> Result<(), HttpError> {
-    let Route { source, target, .. } = &plan.route;
+    let PromotionRoute { source, target, .. } = &plan.route;
     if source.repository.name() == target.name() {
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub(super) async fn copy(node: &Node, plan: &PromotionPlan) -> Result<(), HttpEr
     Ok(())
 }
 
-async fn add_blob(node: &Node, route: &Route, digest: Digest) -> Result<(), HttpError> {
+async fn add_blob(node: &Node, route: &PromotionRoute, digest: Digest) -> Result<(), HttpError> {
     let (from, repository) = (route.source.repository.name(), route.target.name());
     let Some(link) = route.source.repository.link(&digest)? else { return Ok(()) };
     if route.target.link(&digest)?.is_some_and(|held| held.uses > held.former_uses) {

@@ -27,7 +27,7 @@ use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::values::name;
 use companions::CompanionTags;
-use plan::{PromotionPlan, Route};
+use plan::{PromotionPlan, PromotionRoute};
 
 /// The most images and namespaces of one request, and its largest body in bytes.
 const IMAGES_MAX: usize = 100;
@@ -119,7 +119,7 @@ pub(super) async fn promote(
     node.consensus.read_barrier().await?;
     let (mut routes, mut targets) = (Vec::new(), BTreeSet::new());
     for Promotion { source, target } in &images {
-        let route = Route::of(&node, &request, source, target).await?;
+        let route = PromotionRoute::of(&node, &request, source, target).await?;
         if !targets.insert(route.to_string()) {
             return Err(refused(format_args!("{route} is the target of two images")));
         }

@@ -24,13 +24,13 @@ use crate::values::name;
 const MANIFESTS_MAX: usize = ImageGraph::REFERRERS_MAX;
 
 /// Where an image comes from, and where it goes. The client may do that.
-pub(super) struct Route {
+pub(super) struct PromotionRoute {
     pub(super) source: NamedImage,
     pub(super) target: Repository,
     pub(super) tag: Tag,
 }
 
-impl Route {
+impl PromotionRoute {
     pub(super) async fn of(node: &Node, request: &HttpRequest, source: &str, target: &str) -> Result<Self, HttpError> {
         let (source, target) =
             (NamedImage::of(node, request, source).await?, NamedImage::of(node, request, target).await?);
@@ -51,7 +51,7 @@ impl Route {
 }
 
 /// The target, as `REPOSITORY:TAG`.
-impl fmt::Display for Route {
+impl fmt::Display for PromotionRoute {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}:{}", self.target, self.tag)
     }
@@ -59,7 +59,7 @@ impl fmt::Display for Route {
 
 /// An image whose parts are all here.
 pub(super) struct PromotionPlan {
-    pub(super) route: Route,
+    pub(super) route: PromotionRoute,
     pub(super) digest: Digest,
     /// Its own manifests.
     pub(super) parts: HashSet<Digest>,
@@ -70,7 +70,7 @@ pub(super) struct PromotionPlan {
 }
 
 impl PromotionPlan {
-    pub(super) async fn of(node: &Node, route: Route, warnings: &mut Vec<String>) -> Result<Self, HttpError> {
+    pub(super) async fn of(node: &Node, route: PromotionRoute, warnings: &mut Vec<String>) -> Result<Self, HttpError> {
         let (source, name) = (route.source.repository.clone(), route.source.name.clone());
         let reference = match route.source.pointer() {
             Pointer::Tag(tag) => Reference::Tag(tag),
@@ -170,7 +170,7 @@ impl PromotionPlan {
         namespaces: &[String],
         warnings: &mut Vec<String>,
     ) -> Result<(), HttpError> {
-        let Route { source, target, tag } = &self.route;
+        let PromotionRoute { source, target, tag } = &self.route;
         for namespace in namespaces {
             if self.is_partial {
                 let message =

@@ -16,7 +16,7 @@ use super::store::Archive;
 use crate::documents::parse_stored;
 use crate::documents::settings::Settings;
 use crate::image::{Manifest, is_index};
-use crate::oci::manifest_document::{ManifestDocument, Source};
+use crate::oci::manifest_document::{ManifestDocument, ManifestSource};
 use crate::signatures::formats::config_of_signature;
 
 /// A manifest of a repository.
@@ -35,7 +35,7 @@ impl Parts {
     /// # Errors
     /// The manifest is not valid.
     pub(super) fn parse(digest: &Digest, media_type: Option<&str>, manifest: &[u8]) -> anyhow::Result<Self> {
-        let document = ManifestDocument::parse_from(Source::Served, media_type, manifest)
+        let document = ManifestDocument::parse_from(ManifestSource::Served, media_type, manifest)
             .map_err(|reason| anyhow!("the manifest {digest} is not valid: {reason}"))?;
         let manifest = Manifest::read(manifest);
         let small = manifest.manifests.iter().filter(|child| child.size <= INLINE_BODY_MAX);

@@ -19,7 +19,7 @@ use crate::cli::archive::inventory::ImageKey;
 use crate::cli::archive::listing::list_images;
 use crate::health::members::Blobs;
 use crate::image::is_index;
-use crate::oci::manifest_document::{ManifestDocument, Source};
+use crate::oci::manifest_document::{ManifestDocument, ManifestSource};
 
 /// What the registry has, and what has been pushed since.
 #[derive(Default)]
@@ -89,6 +89,6 @@ impl Import {
 /// Whether a manifest names a blob that is `offered`, and not `held` by its repository.
 fn lacks_any(media_type: &str, manifest: &[u8], held: &[SizedBlob], offered: &HashSet<Digest>) -> bool {
     let held: HashSet<Digest> = held.iter().map(|blob| blob.digest).collect();
-    ManifestDocument::parse_from(Source::Served, Some(media_type), manifest)
+    ManifestDocument::parse_from(ManifestSource::Served, Some(media_type), manifest)
         .is_ok_and(|document| document.blobs.iter().any(|blob| offered.contains(blob) && !held.contains(blob)))
 }
