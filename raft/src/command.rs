@@ -13,6 +13,7 @@ use crate::cursor::Cursor;
 use crate::level;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
+use crate::reported::ReportChange;
 use crate::rules::{RuleSet, SpaceRules};
 
 /// The largest body, in bytes, that is part of its command and is stored in rows of the state (docs/adr/0003).
@@ -223,6 +224,52 @@ pub enum Command {
         /// Applied only if this is still the revision of the last change to any document about retention.
         retention_revision: u64,
     },
+    /// Like `DeleteRepository`, but everything is kept for history. From level 7 on.
+    ShelveRepository {
+        /// The repository.
+        repository: RepositoryName,
+    },
+    /// Continues the deletion of a repository as it was begun, and never begins one. From level 7 on.
+    ResumeDeletion {
+        /// The repository.
+        repository: RepositoryName,
+    },
+    /// Takes changes back, in order. A step that is no longer possible is skipped, so repeating one is harmless. If there is too
+    /// much for one entry, the answer is [`crate::Outcome::Unfinished`]. From level 7 on.
+    Undo(Vec<UndoStep>),
+    /// Changes what another Kubernetes cluster is known to run. From level 7 on.
+    ChangeReport(Box<ReportChange>),
+    /// Asks all these clusters for a new report. From level 7 on.
+    RequestReports,
+}
+
+/// One step of a [`Command::Undo`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndoStep {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// What to do there.
+    pub action: UndoAction,
+}
+
+/// What an [`UndoStep`] does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UndoAction {
+    /// Brings a deleted manifest back, with its blobs. The manifests that it lists must be back already.
+    Revive(Digest),
+    /// Returns a tag to an earlier version.
+    Revert {
+        /// The tag.
+        tag: Tag,
+        /// The revision of its newest version.
+        from: u64,
+        /// The revision of the earlier one; 0 removes the tag.
+        to: u64,
+    },
+    /// Deletes a manifest that no tag and no index names.
+    Withdraw(Digest),
+    /// Forgets the deletion of the repository that began at this revision.
+    ForgetDeletion(u64),
 }
 
 /// When a manifest was last pulled.
@@ -318,6 +365,11 @@ impl Command {
             Self::RestorePartialManifest { .. } => "restore-partial-manifest",
             Self::MoveCursor { .. } => "move-cursor",
             Self::ChangeDelegated { .. } => "change-delegated",
+            Self::ShelveRepository { .. } => "shelve-repository",
+            Self::ResumeDeletion { .. } => "resume-deletion",
+            Self::Undo(_) => "undo",
+            Self::ChangeReport(_) => "change-report",
+            Self::RequestReports => "request-reports",
         }
     }
 
@@ -350,6 +402,8 @@ impl Command {
             Self::RestorePartialManifest { .. } => level::PARTIAL_RESTORE,
             Self::MoveCursor { .. } => level::HOOKS,
             Self::ChangeDelegated { .. } => level::DELEGATIONS,
+            Self::ShelveRepository { .. } | Self::ResumeDeletion { .. } | Self::Undo(_) => level::UNDO,
+            Self::ChangeReport(_) | Self::RequestReports => level::REPORTERS,
         }
     }
 
@@ -389,7 +443,15 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::DeleteRepository { .. }
             | Self::MoveCursor { .. }
+            | Self::ShelveRepository { .. }
+            | Self::ResumeDeletion { .. }
+            | Self::RequestReports
             | Self::EvictManifest { .. } => 0,
+            Self::Undo(steps) => steps.len() * TAG_CHANGE_BYTES,
+            // A namespace is shorter than a digest.
+            Self::ChangeReport(change) => {
+                change.added.iter().chain(&change.removed).map(|entry| entry.image.len() + 2 * DIGEST_BYTES).sum()
+            }
             Self::ReleaseBlobs(blobs) => blobs.len() * PULLED_BYTES,
         }
     }
@@ -423,6 +485,11 @@ impl Command {
             | Self::ChangeBlocks { .. }
             | Self::ChangeDelegated { .. }
             | Self::MoveCursor { .. }
+            | Self::ShelveRepository { .. }
+            | Self::ResumeDeletion { .. }
+            | Self::Undo(_)
+            | Self::ChangeReport(_)
+            | Self::RequestReports
             | Self::EvictManifest { .. } => None,
         }
     }

@@ -97,6 +97,12 @@ pub const OLD_SCANS: u32 = 7;
 /// An upstream can be below a path of another registry, and can name the hosts of its storage.
 pub const NESTED_UPSTREAMS: u32 = 7;
 
+/// Whatever a client deletes is kept for history, whole repositories included, and changes can be undone.
+pub const UNDO: u32 = 7;
+
+/// Other Kubernetes clusters report what they run, and retention waits for them.
+pub const REPORTERS: u32 = 7;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

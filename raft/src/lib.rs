@@ -28,6 +28,7 @@ mod raft_log;
 mod records;
 pub mod recovery;
 pub mod registry;
+mod reported;
 mod row_cache;
 pub mod rules;
 pub mod state_machine;
@@ -42,7 +43,8 @@ mod wire_tests;
 
 pub use answer::{Answer, Collected, Outcome, Refusal};
 pub use command::{
-    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange,
+    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, UndoAction,
+    UndoStep,
 };
 pub use consensus::{
     Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,
@@ -54,9 +56,10 @@ pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
 pub use promises::{Pin, Promises};
 pub use records::{
-    Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Referrer, RepositorySize,
-    TagRecord, TagVersion, TotalSize,
+    Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Referrer,
+    RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
 pub use registry::{Holding, Registry, Replicas, Untagged, Whereabouts};
-pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX};
+pub use reported::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
+pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, SHORT_ROUND, Task, TaskRecord, Tasks};

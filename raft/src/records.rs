@@ -8,7 +8,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{RepositoryName, Tag};
-use crate::rules::{RuleSet, SpaceRules};
+use crate::rules::{RuleSet, Rules, SpaceRules};
 use crate::wire;
 
 /// The value of a tag.
@@ -21,6 +21,32 @@ pub struct TagRecord {
     /// When it moved, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// Who moved it.
+    pub actor: String,
+    /// If an undo has put it back: the revision of the push that `time_ms` and `actor` belong to.
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub restored_from: Option<u64>,
+}
+
+impl TagRecord {
+    /// The push that gives it its place among the tags of its repository.
+    pub fn push(&self) -> TagPush {
+        TagPush { time_ms: self.time_ms, revision: self.pushed_revision(), actor: self.actor.clone() }
+    }
+
+    /// The revision of [`TagRecord::push`].
+    pub fn pushed_revision(&self) -> u64 {
+        self.restored_from.unwrap_or(self.revision)
+    }
+}
+
+/// The place of a tag in the order of pushes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TagPush {
+    /// When it was last pushed, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The revision at which it got its manifest.
+    pub revision: u64,
+    /// Who gave it that manifest.
     pub actor: String,
 }
 
@@ -102,6 +128,26 @@ pub struct TagVersion {
     pub time_ms: u64,
     /// Who made the change.
     pub actor: String,
+    /// What an undo needs besides.
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub lineage: Lineage,
+}
+
+impl TagVersion {
+    /// The place that the tag had in this version, which began at `revision`.
+    pub fn push(&self, revision: u64) -> TagPush {
+        let own = || TagPush { time_ms: self.time_ms, revision, actor: self.actor.clone() };
+        self.lineage.push.clone().unwrap_or_else(own)
+    }
+}
+
+/// How a version of a tag differs from a plain change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The place of the tag, if it was pushed again or put back.
+    pub push: Option<TagPush>,
+    /// If an undo made it: the revision of the version that it repeats, or 0 if there was none.
+    pub repeats: Option<u64>,
 }
 
 /// The kind of a change.
@@ -164,15 +210,18 @@ pub(crate) struct Holders {
     pub(crate) count: u64,
     /// Their names, combined with XOR. So when all but one have left, this is the name of the last one.
     pub(crate) names: Vec<u8>,
+    /// How many other repositories have it on their shelf. It is not part of their size.
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub(crate) shelved: u64,
 }
 
 impl BlobRecord {
     pub(crate) fn is_unused(&self) -> bool {
-        self.links == 0 && self.manifests == 0
+        self.links == 0 && self.manifests == 0 && self.holders.shelved == 0
     }
 }
 
-/// A deleted manifest that is kept because the history of a tag names it.
+/// A deleted manifest that is kept for history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerManifest {
     /// The manifest's record.
@@ -185,6 +234,53 @@ pub struct FormerManifest {
     /// a rule keeps history for less time. 0 if it was deleted at level 1: then both are the same.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub queued_ms: u64,
+    /// `None` if it was deleted before [`crate::level::UNDO`].
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub remains: Option<Remains>,
+}
+
+/// What other rows said about a manifest when it was deleted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Remains {
+    /// Its entry among the referrers of its subject.
+    pub referrer: Option<Referrer>,
+    /// When it was last pulled, in milliseconds since the Unix epoch.
+    pub pulled_ms: Option<u64>,
+    /// Whether it came from another registry.
+    pub is_fetched: bool,
+    /// Whether the repository lacked some of what it names.
+    pub is_partial: bool,
+    /// Whether an undo has deleted it. A later one may overrule that.
+    pub is_withdrawn: bool,
+}
+
+/// A blob that is no longer served, but that deleted manifests of its repository name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShelvedBlob {
+    /// Whether its bytes are stored in the state.
+    pub(crate) inline: bool,
+    /// The number of these manifests.
+    pub(crate) uses: u64,
+}
+
+/// The last deletion of a repository, for as long as it can be taken back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryDeletion {
+    /// The revision at which it began.
+    pub began: u64,
+    /// The revision at which it ended; `u64::MAX` until then.
+    pub ended: u64,
+    /// When it began, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// Who deleted the repository.
+    pub actor: String,
+}
+
+impl RepositoryDeletion {
+    /// Until when the repository can be restored, in milliseconds since the Unix epoch.
+    pub fn kept_until_ms(&self, repository: &RepositoryName, rules: &Rules) -> u64 {
+        self.time_ms.saturating_add(rules.history_in_ms(repository))
+    }
 }
 
 impl FormerManifest {

@@ -1,12 +1,14 @@
 //! Reads from the applied state of this node: local and fast. If the state must be up to date, call
 //! [`crate::Consensus::read_barrier`] first.
 
+mod deleted;
 mod documents;
 mod garbage;
 mod listings;
 mod past;
 mod pulls;
 mod replicas;
+mod reports;
 mod sizes;
 mod verify;
 

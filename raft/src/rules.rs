@@ -159,7 +159,7 @@ impl Quota {
 pub struct InvalidRules(String);
 
 /// Rules with their patterns compiled.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Rules {
     immutable_tags: Vec<(String, GlobMatcher, GlobMatcher)>,
     missing_content: Vec<(GlobMatcher, MissingContent)>,
@@ -244,6 +244,11 @@ impl Rules {
         self.revision
     }
 
+    /// When they were set, in milliseconds since the Unix epoch; 0 if the cluster has no settings.
+    pub fn since_ms(&self) -> u64 {
+        self.since_ms
+    }
+
     /// Whether untagged manifests of any repository are deleted automatically.
     pub fn collects_untagged(&self) -> bool {
         !self.collect_untagged.is_empty() || !self.retained.is_empty()
@@ -276,6 +281,11 @@ impl Rules {
     pub(crate) fn history_reduction_ms(&self, repository: &RepositoryName) -> u64 {
         let kept_ms = self.retained_by(repository).map(|history_ms| history_ms.unwrap_or(u64::MAX)).max();
         kept_ms.map_or(0, |kept_ms| self.history_ms.saturating_sub(kept_ms))
+    }
+
+    /// How long the deleted manifests of a repository are kept, in milliseconds.
+    pub fn history_in_ms(&self, repository: &RepositoryName) -> u64 {
+        self.history_ms - self.history_reduction_ms(repository)
     }
 
     /// All quotas.

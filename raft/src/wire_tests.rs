@@ -14,7 +14,8 @@ use uuid::Uuid;
 
 use crate::answer::{Answer, Outcome, Refusal};
 use crate::command::{
-    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange,
+    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, UndoAction,
+    UndoStep,
 };
 use crate::cursor::Place;
 use crate::level::Levels;
@@ -24,9 +25,11 @@ use crate::network::{
     ProposeReply, ReadIndexReply,
 };
 use crate::records::{
-    BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, LinkRecord, ManifestRecord, Parents,
-    Referrer, RepositoryRecord, RepositorySize, RulesRecord, SpaceRecord, TagRecord, TagVersion, TotalSize,
+    BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, Lineage, LinkRecord, ManifestRecord,
+    Parents, Referrer, Remains, RepositoryDeletion, RepositoryRecord, RepositorySize, RulesRecord, ShelvedBlob,
+    SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
+use crate::reported::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 use crate::rules::{Quota, Retained, RuleSet, SpaceRules};
 use crate::state_machine::long_rows::Head;
 use crate::state_store::AppliedRow;
@@ -227,12 +230,68 @@ fn commands() -> Vec<(&'static str, Command)> {
                 retention_revision: 4,
             },
         ),
+        ("shelve-repository", Command::ShelveRepository { repository: "library/redis".parse().expect("a name") }),
+        ("resume-deletion", Command::ResumeDeletion { repository: "library/redis".parse().expect("a name") }),
+        ("undo", Command::Undo(undo_steps())),
+        ("change-report", Command::ChangeReport(Box::new(report_change()))),
+        ("request-reports", Command::RequestReports),
         ("release-blobs", Command::ReleaseBlobs(vec![("library/redis".parse().expect("a name"), digest("b"))])),
         (
             "evict-manifest",
             Command::EvictManifest { repository: "library/redis".parse().expect("a name"), digest: digest("m") },
         ),
     ]
+}
+
+fn undo_steps() -> Vec<UndoStep> {
+    let revert = UndoAction::Revert { tag: "v1".parse().expect("a tag"), from: 9, to: 4 };
+    let actions =
+        [UndoAction::Revive(digest("m")), revert, UndoAction::Withdraw(digest("s")), UndoAction::ForgetDeletion(7)];
+    actions.map(|action| UndoStep { repository: "app".parse().expect("a name"), action }).into()
+}
+
+fn report_change() -> ReportChange {
+    ReportChange {
+        cluster: "cluster/eu".parse().expect("a name"),
+        base: 4,
+        facts: ClusterFacts {
+            identity: "uid".into(),
+            platforms: vec!["linux/amd64".into()],
+            unchecked_namespaces: vec!["system".into()],
+        },
+        added: vec![ReportedImage {
+            image: "app:v2".into(),
+            namespace: Some("shop".into()),
+            digest: Some(digest("m")),
+        }],
+        removed: vec![ReportedImage { image: "app:v1".into(), namespace: None, digest: None }],
+    }
+}
+
+#[test]
+fn rows_for_undoing_and_for_reports_keep_their_form() {
+    let tag = TagRecord { digest: digest("m"), revision: 9, time_ms: 5, actor: "alice".into(), restored_from: Some(4) };
+    golden("row-tag-restored", Kind::Row, &tag);
+    let lineage = Lineage { push: Some(tag.push()), repeats: Some(4) };
+    golden(
+        "row-version-restored",
+        Kind::Row,
+        &TagVersion { digest: Some(tag.digest), time_ms: 8, actor: "bob".into(), lineage },
+    );
+    golden(
+        "row-blob-shelved",
+        Kind::Row,
+        &BlobRecord { holders: Holders { shelved: 2, ..Holders::default() }, ..BlobRecord::default() },
+    );
+    golden("row-shelved", Kind::Row, &ShelvedBlob { inline: true, uses: 2 });
+    golden("row-deletion", Kind::Row, &RepositoryDeletion { began: 4, ended: 6, time_ms: 5, actor: "alice".into() });
+    let ReportChange { facts, added, .. } = report_change();
+    golden(
+        "row-report-head",
+        Kind::Row,
+        &ReportHead { revision: 9, time_ms: 5, declared: 4, entries: 3, images: 2, facts: Some(facts) },
+    );
+    golden("row-reported", Kind::Row, &added);
 }
 
 fn cursor() -> crate::Cursor {
@@ -271,7 +330,11 @@ fn rows_of_state_keep_their_form() {
             time_ms: 5,
         },
     );
-    golden("row-tag", Kind::Row, &TagRecord { digest: digest("m"), revision: 9, time_ms: 5, actor: "alice".into() });
+    golden(
+        "row-tag",
+        Kind::Row,
+        &TagRecord { digest: digest("m"), revision: 9, time_ms: 5, actor: "alice".into(), restored_from: None },
+    );
     let link = LinkRecord { size: 5, inline: true, revision: 3, uses: 2, unused_since_ms: 6, former_uses: 0 };
     golden("row-cursor", Kind::Row, &cursor());
     golden("row-link", Kind::Row, &link);
@@ -287,7 +350,7 @@ fn rows_of_state_keep_their_form() {
         ..BlobRecord::default()
     };
     golden("row-blob", Kind::Row, &blob);
-    let holders = Holders { count: 1, names: "library/redis".into() };
+    let holders = Holders { count: 1, names: "library/redis".into(), shelved: 0 };
     golden("row-blob-held", Kind::Row, &BlobRecord { holders, ..blob });
     golden("row-file", Kind::Row, &5_u64);
     // The same bytes, written at level 1.
@@ -323,12 +386,19 @@ fn rows_of_state_keep_their_form() {
         mentions: vec![digest("mentioned")],
     };
     golden("row-manifest", Kind::Row, &manifest);
-    let former = FormerManifest { record: manifest, deleted_ms: 6, deleted_at: 5, queued_ms: 0 };
+    let former = FormerManifest { record: manifest, deleted_ms: 6, deleted_at: 5, queued_ms: 0, remains: None };
     golden("row-former", Kind::Row, &former);
+    let remains =
+        Some(Remains { referrer: None, pulled_ms: Some(3), is_fetched: true, is_partial: false, is_withdrawn: true });
+    golden("row-former-remains", Kind::Row, &FormerManifest { queued_ms: 4, remains, ..former.clone() });
     golden("row-former-queued", Kind::Row, &FormerManifest { queued_ms: 4, ..former });
     let answer = Answer { revision: 4, result: Ok(Outcome::Mounted { size: 5 }) };
     golden("row-request", Kind::Row, &(Uuid::from_u128(4), answer));
-    golden("row-version", Kind::Row, &TagVersion { digest: Some(digest("m")), time_ms: 5, actor: "alice".into() });
+    golden(
+        "row-version",
+        Kind::Row,
+        &TagVersion { digest: Some(digest("m")), time_ms: 5, actor: "alice".into(), lineage: Lineage::default() },
+    );
     let change = Change {
         what: Changed::TagPut,
         repository: "library/redis".parse().expect("a name"),

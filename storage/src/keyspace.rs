@@ -56,11 +56,15 @@ pub enum Keyspace {
     Fetched = b'v',
     /// The indexes that list a manifest, by manifest.
     Listing = b'i',
+    /// Blobs that were deleted from a repository, and are kept because deleted manifests name them.
+    Shelf = b'e',
+    /// The images that other Kubernetes clusters have reported.
+    Reported = b'R',
 }
 
 impl Keyspace {
     /// All keyspaces, for tools that walk the whole state.
-    pub const ALL: [Keyspace; 25] = [
+    pub const ALL: [Keyspace; 27] = [
         Keyspace::Meta,
         Keyspace::Repository,
         Keyspace::Tag,
@@ -86,6 +90,8 @@ impl Keyspace {
         Keyspace::Folder,
         Keyspace::Fetched,
         Keyspace::Listing,
+        Keyspace::Shelf,
+        Keyspace::Reported,
     ];
 
     /// The first byte of the keys in this keyspace.
@@ -101,6 +107,6 @@ mod tests {
     #[test]
     fn prefixes_are_the_released_bytes() {
         let bytes: Vec<u8> = Keyspace::ALL.iter().map(|space| space.prefix()).collect();
-        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvi");
+        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvieR");
     }
 }

@@ -45,6 +45,8 @@ pub struct Holding {
     pub untagged_since_ms: Option<u64>,
     /// For a deleted manifest that is kept for history: its record.
     pub former: Option<FormerManifest>,
+    /// Whether it is a deleted blob that is kept for deleted manifests.
+    pub is_shelved: bool,
     /// Manifests that name it, up to a limit.
     pub named_by: Vec<Digest>,
 }
@@ -200,7 +202,7 @@ impl Registry {
         };
         let mut after: Option<RepositoryName> = None;
         loop {
-            let page = self.repositories(after.as_ref().map(RepositoryName::as_str), WALK_PAGE)?;
+            let page = self.repositories_with_deleted(after.as_ref(), WALK_PAGE)?;
             after = page.last().cloned();
             for repository in page {
                 let manifest = self.manifest(&repository, digest)?;
@@ -215,10 +217,11 @@ impl Registry {
                     manifest: manifest.is_some(),
                     untagged_since_ms,
                     former: self.former_manifest(&repository, digest)?,
+                    is_shelved: self.store.get(&keys::shelved(&repository, digest))?.is_some(),
                     named_by: Vec::new(),
                     repository,
                 };
-                if place.link.is_none() && !place.manifest && place.former.is_none() {
+                if place.link.is_none() && !place.manifest && place.former.is_none() && !place.is_shelved {
                     continue;
                 }
                 if found.places.len() == limit {

@@ -16,7 +16,7 @@ use crate::state_store::AppliedRow;
 const CHANGE_ROWS: usize = 16;
 
 impl Registry {
-    /// A deleted manifest that is kept because the history of a tag names it.
+    /// A deleted manifest that is kept for history.
     ///
     /// # Errors
     /// Damaged data.
@@ -128,7 +128,7 @@ impl Registry {
     /// history. Those that did not exist at this revision are `None`.
     ///
     /// A manifest that was deleted and pushed again after the revision counts as new. One that was deleted is missing if
-    /// it never had a tag.
+    /// history does not keep it, or if its whole repository was deleted.
     ///
     /// # Errors
     /// Damaged data.
@@ -140,6 +140,7 @@ impl Registry {
         limit: usize,
     ) -> Result<Vec<(Digest, Option<ManifestRecord>)>, StorageError> {
         let mut found = BTreeMap::new();
+        let gone_until = revision.max(self.hidden_until(repository)?);
         // In this order, a manifest that is deleted between the two scans is found by the second.
         for prefix in [keys::manifests(repository), keys::formers(repository)] {
             let after = after.map(|after| [prefix.clone(), after.to_key()].concat());
@@ -149,7 +150,7 @@ impl Registry {
                 let record = match prefix[0] == Keyspace::Former.prefix() {
                     true => {
                         let former: Option<FormerManifest> = self.scanned(&key, &stored)?;
-                        former.filter(|former| former.deleted_at > revision).map(|former| former.record)
+                        former.filter(|former| former.deleted_at > gone_until).map(|former| former.record)
                     }
                     false => self.scanned(&key, &stored)?,
                 };

@@ -50,11 +50,11 @@ impl Registry {
         let mut ruled: HashMap<Digest, (usize, u64)> = HashMap::new();
         let mut after: Option<RepositoryName> = None;
         loop {
-            let page = self.repositories(after.as_ref().map(RepositoryName::as_str), WALK_PAGE)?;
+            let page = self.repositories_with_deleted(after.as_ref(), WALK_PAGE)?;
             after = page.last().cloned();
             for repository in page {
                 let Some(replicas) = rules.replicas(&repository) else { continue };
-                for prefix in [keys::links(&repository), keys::manifests(&repository), keys::formers(&repository)] {
+                for prefix in [keys::links, keys::manifests, keys::formers, keys::shelf].map(|rows| rows(&repository)) {
                     self.each_row(&prefix, |key, _| {
                         let digest = Digest::from_key(&key[prefix.len()..]);
                         let digest = digest.ok_or_else(|| StorageError::Corrupt { what: "key of a digest".into() })?;
@@ -71,7 +71,7 @@ impl Registry {
         let mut by_digest = HashMap::new();
         for (digest, (most, count)) in ruled {
             let Some(blob) = self.row::<BlobRecord>(&keys::blob(&digest))?.filter(|blob| blob.file) else { continue };
-            let has_others = blob.links + blob.manifests > count;
+            let has_others = blob.links + blob.manifests + blob.holders.shelved > count;
             by_digest.insert(digest.hashed(), if has_others { most.max(default) } else { most });
         }
         Ok(Replicas { by_digest })

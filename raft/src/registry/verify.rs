@@ -10,8 +10,9 @@ use crate::cursor::Place;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::{
     BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer,
-    RepositoryRecord, RulesRecord, SpaceRecord, TagRecord, TagVersion, TotalSize,
+    RepositoryDeletion, RepositoryRecord, RulesRecord, ShelvedBlob, SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
+use crate::reported::{ReportHead, ReportedImage};
 use crate::state_machine::journal::envelopes;
 use crate::state_machine::{Layout, keys};
 use crate::state_store::{AppliedRow, Checksum};
@@ -69,6 +70,11 @@ impl Registry {
                 keys::parse_held(key)?;
                 self.verify_as::<u64>(key, stored)
             }
+            Keyspace::Shelf => {
+                keys::parse_held(key)?;
+                self.verify_as::<ShelvedBlob>(key, stored)
+            }
+            Keyspace::Reported => self.verify_as::<Vec<ReportedImage>>(key, stored),
             Keyspace::Fetched => keys::parse_held(key).map(drop),
             Keyspace::Blob => self.verify_as::<BlobRecord>(key, stored),
             Keyspace::File | Keyspace::Pair | Keyspace::Folder => self.verify_as::<u64>(key, stored),
@@ -99,8 +105,12 @@ impl Registry {
             keys::use_count(),
             keys::pulls_recorded(),
             keys::changes_floor(),
+            keys::reports_requested(),
         ];
-        if numbers.iter().any(|known| key == known) || key.starts_with(&keys::kind_revision("")) {
+        if numbers.iter().any(|known| key == known)
+            || key.starts_with(&keys::kind_revision(""))
+            || key.starts_with(&keys::deleted_size(""))
+        {
             self.verify_as::<u64>(key, stored)
         } else if is(keys::applied()) {
             self.verify_as::<AppliedRow>(key, stored)
@@ -120,6 +130,10 @@ impl Registry {
             self.verify_as::<TotalSize>(key, stored)
         } else if key.starts_with(&keys::cursors()) {
             self.verify_as::<crate::Cursor>(key, stored)
+        } else if key.starts_with(&keys::all_deleted()) {
+            self.verify_as::<RepositoryDeletion>(key, stored)
+        } else if key.starts_with(&keys::report_heads()) {
+            self.verify_as::<ReportHead>(key, stored)
         } else if key.starts_with(&keys::all_blocks()) {
             self.verify_as::<Vec<Digest>>(key, stored)
         } else if key.starts_with(&keys::all_blocked()) {

@@ -2,12 +2,12 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, keys, sizes, uses};
+use super::{Applied, State, keys, shelf, sizes, uses};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
 use crate::level;
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, LinkRecord};
+use crate::records::{BlobRecord, LinkRecord, ShelvedBlob};
 use crate::rules::{MissingContent, PUSH_MS};
 
 /// Makes an uploaded blob part of a repository.
@@ -79,17 +79,37 @@ fn over_quota(
 /// Removes a blob from a repository. Its bytes stay until they are collected.
 pub(super) fn unlink(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Applied {
     let link: Option<LinkRecord> = state.get(&keys::link(repository, digest))?;
-    let is_used = link.is_some_and(|link| link.uses > link.former_uses);
+    let is_used = link.as_ref().is_some_and(|link| link.uses > link.former_uses);
     if is_used
         && state.level()? >= level::WHOLE_IMAGES
         && state.rules().missing_content(repository) != MissingContent::All
     {
         return Ok(Err(Refusal::BlobInUse));
     }
+    if let Some(link) = link.filter(|_| !is_used)
+        && state.level()? >= level::UNDO
+    {
+        shelf::put(state, repository, digest, &link)?;
+    }
     match remove_link(state, repository, digest, state.time_ms())? {
         true => Ok(Ok(Outcome::Done)),
         false => Ok(Err(state.unknown(repository, Refusal::BlobUnknown)?)),
     }
+}
+
+/// Makes a blob on the shelf part of its repository again. That needs no new space, so no quota prevents it.
+pub(super) fn unshelve(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<(), StorageError> {
+    if let Some(shelved) = state.get::<ShelvedBlob>(&keys::shelved(repository, digest))?
+        && let Some(mut blob) = state.get(&keys::blob(digest))?
+    {
+        put_link(state, repository, digest, &mut blob, shelved.inline)?;
+        state.put(keys::blob(digest), &blob)?;
+    }
+    Ok(())
 }
 
 /// Removes the blobs that no push can still need, without the rest of their grace time.
@@ -185,7 +205,8 @@ fn put_link(
     let (revision, unused_since_ms) = (state.index(), state.time_ms());
     blob.links += 1;
     sizes::begin(state, &key, repository, blob)?;
-    let link = LinkRecord { size: blob.size, inline, revision, uses, unused_since_ms, former_uses: 0 };
+    let former_uses = shelf::take(state, repository, digest, blob)?.map_or(0, |shelved| shelved.uses);
+    let link = LinkRecord { size: blob.size, inline, revision, uses, unused_since_ms, former_uses };
     state.put(key, &link)?;
     state.count(repository, 1, 0)?;
     Ok(true)

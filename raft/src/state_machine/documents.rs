@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
-use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows};
+use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, reports};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, DocumentCondition};
 use crate::level;
@@ -24,7 +24,7 @@ pub const DOCUMENTS_MAX: usize = 1000;
 pub const BLOCKS_MAX: usize = 1000;
 
 /// The largest number of versions that are kept of a document.
-pub(crate) const VERSIONS_MAX: usize = 100;
+pub const VERSIONS_MAX: usize = 100;
 
 /// Puts and deletes documents: all of them or none.
 pub(super) fn change(
@@ -62,6 +62,7 @@ pub(super) fn change(
         state.put(keys::kind_revision(name.kind()), &state.index())?;
         forget_versions(state, name, VERSIONS_MAX)?;
         cursors::follow_document(state, name, text.is_some())?;
+        reports::follow_document(state, name, text.is_some())?;
     }
     for (block, digests) in blocked {
         blocks::set(state, block, digests)?;

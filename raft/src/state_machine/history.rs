@@ -8,7 +8,7 @@ use super::{State, keys};
 use crate::cursor::Place;
 use crate::level;
 use crate::names::{RepositoryName, Tag};
-use crate::records::{Change, Changed, TagVersion};
+use crate::records::{Change, Changed, Lineage, TagRecord, TagVersion};
 use crate::wire::{self, Kind};
 
 /// Entries with few changes only forget history if their index is a multiple of this, so that most entries do not pay
@@ -28,12 +28,31 @@ pub(super) fn tag_changed(
     tag: &Tag,
     digest: Option<Digest>,
     previous: Option<Digest>,
+    lineage: Lineage,
 ) -> Result<(), StorageError> {
     let time_ms = state.time_ms() + u64::from(Bug::ApplyDifferently.is_planted());
-    let version = TagVersion { digest, time_ms, actor: state.actor().to_owned() };
+    let version = TagVersion { digest, time_ms, actor: state.actor().to_owned(), lineage };
     state.put(keys::version(repository, tag, state.index()), &version)?;
     let what = if digest.is_some() { Changed::TagPut } else { Changed::TagDelete };
     record(state, what, repository, Some(tag), digest, previous)
+}
+
+/// Adds to the version that ends when the tag was last pushed. Pushing the same image again makes no new version.
+pub(super) fn keep_push(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    tag: &Tag,
+    ending: &TagRecord,
+) -> Result<(), StorageError> {
+    let key = keys::version(repository, tag, ending.revision);
+    if state.level()? >= level::UNDO
+        && let Some(mut version) = state.get::<TagVersion>(&key)?
+        && version.push(ending.revision) != ending.push()
+    {
+        version.lineage.push = Some(ending.push());
+        state.put(key, &version)?;
+    }
+    Ok(())
 }
 
 /// Records since which revision a tag pointed at a manifest. This is kept as long as the manifest, even when that

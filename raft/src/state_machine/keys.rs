@@ -129,6 +129,51 @@ pub(crate) fn deleting(repository: &RepositoryName) -> Vec<u8> {
     [deletions(), repository.as_str().as_bytes().to_vec()].concat()
 }
 
+/// The prefix of all [`deleted`] repositories.
+pub(crate) fn all_deleted() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"deleted/"])
+}
+
+/// The row with the last deletion of a repository.
+pub(crate) fn deleted(repository: &RepositoryName) -> Vec<u8> {
+    [all_deleted(), repository.as_str().as_bytes().to_vec()].concat()
+}
+
+/// The row with the size of the shelved blobs and deleted manifests of a repository, or of a path with `/**`.
+pub(crate) fn deleted_size(repositories: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"deleted-size/", repositories.as_bytes()])
+}
+
+/// The prefix of a repository's [`shelved`] blobs.
+pub(crate) fn shelf(repository: &RepositoryName) -> Vec<u8> {
+    key(Keyspace::Shelf, &[repository.as_str().as_bytes(), &[0]])
+}
+
+/// The row of a blob that is only kept for deleted manifests.
+pub(crate) fn shelved(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    key(Keyspace::Shelf, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+}
+
+/// The prefix of all [`report_head`] rows.
+pub(crate) fn report_heads() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"report/"])
+}
+
+/// The row with what is known about the report of a cluster.
+pub(crate) fn report_head(cluster: &DocumentName) -> Vec<u8> {
+    [report_heads(), cluster.as_str().as_bytes().to_vec()].concat()
+}
+
+/// One of the rows with the images of a cluster.
+pub(crate) fn reported(cluster: &DocumentName, bucket: u8) -> Vec<u8> {
+    key(Keyspace::Reported, &[cluster.name().as_bytes(), &[0, bucket]])
+}
+
+/// The row with the revision at which all clusters were last asked for a report.
+pub(crate) fn reports_requested() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"reports-requested"])
+}
+
 /// The prefix of the rows of all blocks.
 pub(crate) fn all_blocks() -> Vec<u8> {
     key(Keyspace::Meta, &[b"blocks/"])

@@ -10,7 +10,7 @@ use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
 use crate::level;
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, Changed, LinkRecord, ManifestRecord, Parents, Referrer};
+use crate::records::{BlobRecord, Changed, LinkRecord, ManifestRecord, Parents, Referrer, Remains};
 use crate::rules::MissingContent;
 
 /// The largest number of tags that one entry removes with a manifest.
@@ -64,17 +64,7 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
     uses::put_blob(state, &put.digest, blob, state.time_ms())?;
     if is_new {
         let record = record(put, state);
-        state.count(&put.repository, 0, 1)?;
-        uses::begin_uses(state, &put.repository, &record)?;
-        uses::count_children(state, &put.repository, &record, |parents| parents.present += 1)?;
-        listings::add(state, &put.repository, &put.digest, &record)?;
-        // Only now, so that the blobs that both versions name stay in use throughout.
-        uses::drop_former(state, &put.repository, &put.digest)?;
-        state.put(key, &record)?;
-        if let Some(subject) = &put.subject {
-            state.put(keys::referrer(&put.repository, subject, &put.digest), &referrer(put))?;
-        }
-        history::manifest_changed(state, Changed::ManifestPut, &put.repository, &put.digest)?;
+        add(state, &put.repository, &put.digest, &record, put.subject.map(|_| referrer(put)))?;
     } else if put.tags.is_empty()
         && state.level()? >= level::RETENTION
         && state.rules().untagged_due_ms(&put.repository, state.time_ms()).is_some()
@@ -93,6 +83,27 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
     }
     sizes::pushed(state, &put.repository)?;
     Ok(Ok(Outcome::Done))
+}
+
+/// Writes the rows of a manifest that the repository did not hold. The caller has counted it in the record of its digest.
+pub(super) fn add(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    record: &ManifestRecord,
+    referrer: Option<Referrer>,
+) -> Result<(), StorageError> {
+    state.count(repository, 0, 1)?;
+    uses::begin_uses(state, repository, record)?;
+    uses::count_children(state, repository, record, |parents| parents.present += 1)?;
+    listings::add(state, repository, digest, record)?;
+    // Only now, so that the blobs that both versions name stay in use throughout.
+    uses::drop_former(state, repository, digest)?;
+    state.put(keys::manifest(repository, digest), record)?;
+    if let Some((subject, referrer)) = record.subject.zip(referrer) {
+        state.put(keys::referrer(repository, &subject, digest), &referrer)?;
+    }
+    history::manifest_changed(state, Changed::ManifestPut, repository, digest)
 }
 
 /// The manifest's record in the repository. If no repository holds the manifest, the lookup is skipped.
@@ -122,7 +133,7 @@ pub(super) fn delete(state: &mut State<'_>, repository: &RepositoryName, digest:
         Err(refusal) => Ok(Err(refusal)),
         Ok(TAGS_MAX) => Ok(Ok(Outcome::Unfinished)),
         Ok(_) => {
-            remove(state, repository, digest, record)?;
+            remove(state, repository, digest, record, Keep::Always)?;
             Ok(Ok(Outcome::Done))
         }
     }
@@ -149,7 +160,7 @@ pub(super) fn evict(state: &mut State<'_>, repository: &RepositoryName, digest: 
         return Ok(Ok(Outcome::Unfinished));
     }
     let named = record.named();
-    remove(state, repository, digest, record)?;
+    remove(state, repository, digest, record, Keep::ForTags)?;
     let since_ms = state.time_ms().saturating_sub(state.rules().garbage_grace_ms());
     for blob in named {
         let link: Option<LinkRecord> = state.get(&keys::link(repository, &blob))?;
@@ -160,13 +171,26 @@ pub(super) fn evict(state: &mut State<'_>, repository: &RepositoryName, digest: 
     Ok(Ok(Outcome::Done))
 }
 
+/// When a removed manifest is kept for history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keep {
+    /// If the history of a tag needs it.
+    ForTags,
+    /// From [`level::UNDO`] on, also if it never had a tag.
+    Always,
+}
+
 /// Removes a manifest that has no tags.
 pub(super) fn remove(
     state: &mut State<'_>,
     repository: &RepositoryName,
     digest: &Digest,
     record: ManifestRecord,
+    keep: Keep,
 ) -> Result<(), StorageError> {
+    let can_undo = state.level()? >= level::UNDO;
+    let is_kept = (can_undo && keep == Keep::Always) || uses::has_history(state, repository, digest)?;
+    let remains = if can_undo && is_kept { Some(remains(state, repository, digest, &record)?) } else { None };
     if let Some(subject) = &record.subject {
         state.delete_long(keys::referrer(repository, subject, digest))?;
     }
@@ -186,7 +210,37 @@ pub(super) fn remove(
     }
     history::manifest_changed(state, Changed::ManifestDelete, repository, digest)?;
     state.count(repository, 0, -1)?;
-    uses::manifest_ends(state, repository, digest, record)
+    if is_kept {
+        uses::keep_former(state, repository, digest, record, remains)
+    } else {
+        uses::release(state, repository, digest, &record)
+    }
+}
+
+fn remains(
+    state: &State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    record: &ManifestRecord,
+) -> Result<Remains, StorageError> {
+    let mut is_partial = false;
+    for blob in &record.blobs {
+        is_partial |= !state.exists(&keys::link(repository, blob))?;
+    }
+    // The deletion of a repository removes its manifests in any order.
+    for child in &record.manifests {
+        is_partial |=
+            !state.exists(&keys::manifest(repository, child))? && !state.exists(&keys::former(repository, child))?;
+    }
+    Ok(Remains {
+        referrer: record
+            .subject
+            .map_or(Ok(None), |subject| state.get(&keys::referrer(repository, &subject, digest)))?,
+        pulled_ms: state.get(&keys::pulled(repository, digest))?,
+        is_fetched: state.exists(&keys::fetched(repository, digest))?,
+        is_partial,
+        is_withdrawn: false,
+    })
 }
 
 /// Removes manifests that have been untagged for long enough. A child is kept as long as its index, a referrer as long
@@ -213,7 +267,7 @@ pub(super) fn collect_untagged(state: &mut State<'_>, repository: &RepositoryNam
         let parents: Parents = state.get(&keys::child(repository, digest))?.unwrap_or_default();
         let is_child = parents.present > 0;
         if due_ms.is_some_and(|due_ms| due_ms <= state.time_ms()) && !has_subject && !is_child {
-            remove(state, repository, digest, record)?;
+            remove(state, repository, digest, record, Keep::ForTags)?;
             collected.untagged += 1;
         }
     }

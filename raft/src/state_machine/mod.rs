@@ -19,12 +19,15 @@ pub(crate) mod long_rows;
 mod manifests;
 mod pulls;
 mod reader;
+mod reports;
 mod repositories;
 mod requests;
 mod seats;
+mod shelf;
 mod sizes;
 mod state;
 mod tags;
+mod undo;
 mod uses;
 
 #[cfg(test)]
@@ -33,7 +36,7 @@ mod tests;
 use flotilla_storage::StorageError;
 
 pub(crate) use documents::load_rules;
-pub use documents::{BLOCKS_MAX, DOCUMENTS_MAX};
+pub use documents::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 pub(crate) use layout::Layout;
 pub(crate) use listings::ALL_LISTED;
 pub(crate) use reader::Reader;
@@ -90,7 +93,12 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
                 None => documents::change(state, changes, *condition, rules.as_deref(), Some(space), blocks),
             }
         }
-        Command::DeleteRepository { repository } => repositories::delete(state, repository),
+        Command::DeleteRepository { repository } => repositories::erase(state, repository),
+        Command::ShelveRepository { repository } => repositories::shelve(state, repository),
+        Command::ResumeDeletion { repository } => repositories::resume(state, repository),
+        Command::Undo(steps) => undo::take(state, steps),
+        Command::ChangeReport(change) => reports::change(state, change),
+        Command::RequestReports => reports::request(state),
         Command::MoveCursor { document, cursor } => cursors::advance(state, document, cursor),
         Command::RecordPulls(pulls) => pulls::record(state, pulls),
         Command::EvictManifest { repository, digest } => manifests::evict(state, repository, digest),

@@ -2,39 +2,98 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, blobs, blocks, history, keys, manifests, tags, uses};
+use super::manifests::Keep;
+use super::{Applied, State, blobs, blocks, history, keys, manifests, shelf, tags, uses};
 use crate::answer::{Outcome, Refusal};
+use crate::level;
 use crate::names::{RepositoryName, Tag};
-use crate::records::ManifestRecord;
+use crate::records::{ManifestRecord, RepositoryDeletion};
 
 /// How many tags, manifests or blobs one entry removes. Others wait while it is applied.
 const REMOVED_MAX: usize = 100;
 
-/// Removes a part of a repository: its tags first, then its manifests, their history, and its blobs last. Until all of
-/// it is gone, nothing can be pushed to it. So no image is left that lacks a part.
-pub(super) fn delete(state: &mut State<'_>, repository: &RepositoryName) -> Applied {
-    let mark = keys::deleting(repository);
-    if !state.exists(&keys::repository(repository))? && !state.exists(&mark)? {
-        return Ok(Err(Refusal::RepositoryUnknown));
+/// Begins or continues to remove a repository with its history.
+pub(super) fn erase(state: &mut State<'_>, repository: &RepositoryName) -> Applied {
+    let is_shelved = state.exists(&keys::deleted(repository))?;
+    if !state.exists(&keys::deleting(repository))? {
+        if !is_shelved && !has_rest(state, repository, Keep::ForTags)? {
+            return Ok(Err(Refusal::RepositoryUnknown));
+        }
+        if let Some(refusal) = blocks::refusal_in(state, repository)? {
+            return Ok(Err(refusal));
+        }
     }
-    if !state.exists(&mark)?
-        && let Some(refusal) = blocks::refusal_in(state, repository)?
-    {
-        return Ok(Err(refusal));
+    let result = advance(state, repository, Keep::ForTags)?;
+    if is_shelved && result.is_ok() {
+        state.delete(keys::deleted(repository));
     }
-    if let Err(refusal) = remove_some(state, repository)? {
-        state.delete(mark);
-        return Ok(Err(refusal));
-    }
-    if state.exists(&keys::repository(repository))? {
-        state.put_raw(mark, Vec::new());
-        return Ok(Ok(Outcome::Unfinished));
-    }
-    state.delete(mark);
-    Ok(Ok(Outcome::Done))
+    Ok(result)
 }
 
-fn remove_some(state: &mut State<'_>, repository: &RepositoryName) -> Result<Result<(), Refusal>, StorageError> {
+/// Begins to remove a repository so that it can be restored, or continues its deletion.
+pub(super) fn shelve(state: &mut State<'_>, repository: &RepositoryName) -> Applied {
+    if state.exists(&keys::deleting(repository))? {
+        return resume(state, repository);
+    }
+    if !has_rest(state, repository, Keep::Always)? {
+        return Ok(Err(Refusal::RepositoryUnknown));
+    }
+    if let Some(refusal) = blocks::refusal_in(state, repository)? {
+        return Ok(Err(refusal));
+    }
+    let actor = state.actor().to_owned();
+    shelve_some(
+        state,
+        repository,
+        RepositoryDeletion { began: state.index(), ended: u64::MAX, time_ms: state.time_ms(), actor },
+    )
+}
+
+/// Continues a deletion that has begun.
+pub(super) fn resume(state: &mut State<'_>, repository: &RepositoryName) -> Applied {
+    if !state.exists(&keys::deleting(repository))? {
+        return Ok(Err(Refusal::RepositoryUnknown));
+    }
+    match state.get(&keys::deleted(repository))? {
+        Some(deletion) => shelve_some(state, repository, deletion),
+        None => advance(state, repository, Keep::ForTags),
+    }
+}
+
+fn shelve_some(state: &mut State<'_>, repository: &RepositoryName, deletion: RepositoryDeletion) -> Applied {
+    // An undo must also find the part that the leader has deleted.
+    state.act_as(&deletion.actor);
+    let result = advance(state, repository, Keep::Always)?;
+    if result.is_ok() || deletion.began < state.index() {
+        let ended = if result == Ok(Outcome::Unfinished) { u64::MAX } else { state.index() };
+        state.put(keys::deleted(repository), &RepositoryDeletion { ended, ..deletion })?;
+    }
+    Ok(result)
+}
+
+/// Removes a part of a repository: its tags first, then its manifests, and its blobs last. Until all of it is gone, nothing can be
+/// pushed to it. So no image is left that lacks a part.
+fn advance(state: &mut State<'_>, repository: &RepositoryName, keep: Keep) -> Applied {
+    let result = remove_some(state, repository, keep)?;
+    if result.is_ok() && has_rest(state, repository, keep)? {
+        state.put_raw(keys::deleting(repository), Vec::new());
+        return Ok(Ok(Outcome::Unfinished));
+    }
+    state.delete(keys::deleting(repository));
+    Ok(result.map(|()| Outcome::Done))
+}
+
+fn has_rest(state: &State<'_>, repository: &RepositoryName, keep: Keep) -> Result<bool, StorageError> {
+    let counts_history = keep != Keep::Always && state.level()? >= level::UNDO;
+    Ok(state.exists(&keys::repository(repository))?
+        || (counts_history && state.first_after(&keys::formers(repository), None)?.is_some()))
+}
+
+fn remove_some(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    keep: Keep,
+) -> Result<Result<(), Refusal>, StorageError> {
     let prefix = keys::tags(repository);
     let rows = state.scan_some(&prefix, None, REMOVED_MAX)?;
     if !rows.is_empty() {
@@ -50,10 +109,11 @@ fn remove_some(state: &mut State<'_>, repository: &RepositoryName) -> Result<Res
             return Ok(Err(refusal));
         }
         if let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, &digest))? {
-            manifests::remove(state, repository, &digest, record)?;
+            manifests::remove(state, repository, &digest, record, keep)?;
         }
     }
-    for digest in some(state, &keys::formers(repository))? {
+    let is_erased = keep != Keep::Always;
+    for digest in if is_erased { some(state, &keys::formers(repository))? } else { Vec::new() } {
         if let Some(refusal) = blocks::refusal_below(state, repository, &digest)? {
             return Ok(Err(refusal));
         }
@@ -63,9 +123,12 @@ fn remove_some(state: &mut State<'_>, repository: &RepositoryName) -> Result<Res
         uses::drop_former(state, repository, &digest)?;
     }
     if state.first_after(&keys::manifests(repository), None)?.is_none()
-        && state.first_after(&keys::formers(repository), None)?.is_none()
+        && (!is_erased || state.first_after(&keys::formers(repository), None)?.is_none())
     {
         for digest in some(state, &keys::links(repository))? {
+            if !is_erased && let Some(link) = state.get(&keys::link(repository, &digest))? {
+                shelf::put(state, repository, &digest, &link)?;
+            }
             blobs::remove_link(state, repository, &digest, state.time_ms())?;
         }
     }

@@ -162,6 +162,22 @@ fn resize(state: &mut State<'_>, repository: &RepositoryName, bytes: i64, shared
     Ok(())
 }
 
+/// Changes the size of what a repository keeps beside its own size: shelved blobs and deleted manifests.
+pub(super) fn count_deleted(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    change: impl Fn(u64) -> u64,
+) -> Result<(), StorageError> {
+    for repositories in folders(repository).map(|path| format!("{path}/**")).chain([repository.to_string()]) {
+        let key = keys::deleted_size(&repositories);
+        match change(state.get(&key)?.unwrap_or(0)) {
+            0 => state.delete(key),
+            bytes => state.put(key, &bytes)?,
+        }
+    }
+    Ok(())
+}
+
 /// The paths above a repository that may have a quota: `a` and `a/b` for `a/b/c`.
 fn folders(repository: &RepositoryName) -> impl Iterator<Item = &str> {
     let name = repository.as_str();
@@ -205,17 +221,20 @@ pub(crate) fn exceeded(
     Ok(None)
 }
 
-/// The size of what a quota covers, in bytes. `repository` is one of these.
+/// The size of what a quota covers, in bytes. `repository` is one of these. What was deleted only counts as far as it exceeds
+/// the quota by itself.
 pub(crate) fn used(
     quota: &Quota,
     repository: &RepositoryName,
-    folder: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
+    number: impl Fn(&[u8]) -> Result<Option<u64>, StorageError>,
     record: impl Fn(&[u8]) -> Result<Option<RepositoryRecord>, StorageError>,
 ) -> Result<u64, StorageError> {
-    match quota.folder() {
-        Some(path) => Ok(folder(&keys::folder(path))?.unwrap_or(0)),
-        None => Ok(record(&keys::repository(repository))?.unwrap_or_default().size.bytes),
-    }
+    let held = match quota.folder() {
+        Some(path) => number(&keys::folder(path))?.unwrap_or(0),
+        None => record(&keys::repository(repository))?.unwrap_or_default().size.bytes,
+    };
+    let deleted = number(&keys::deleted_size(&quota.repositories))?.unwrap_or(0);
+    Ok(held.saturating_add(deleted.saturating_sub(quota.bytes)))
 }
 
 /// Whether a link or a manifest is included in the size of its repository.

@@ -170,6 +170,11 @@ impl<'a> State<'a> {
         &self.actor
     }
 
+    /// Records the rest of this entry's changes under another name.
+    pub(super) fn act_as(&mut self, actor: &str) {
+        actor.clone_into(&mut self.actor);
+    }
+
     pub(super) fn requests(&self) -> &Requests {
         self.requests
     }

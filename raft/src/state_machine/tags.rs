@@ -7,7 +7,7 @@ use crate::answer::{Outcome, Refusal};
 use crate::command::{Condition, TagChange};
 use crate::level;
 use crate::names::{RepositoryName, Tag};
-use crate::records::TagRecord;
+use crate::records::{Lineage, TagRecord};
 
 /// Why a tag may not be pointed at `digest`, if it may not. `None` for `digest` means removing the tag.
 pub(super) fn check(
@@ -63,13 +63,32 @@ pub(super) fn put(
         revision: state.index(),
         time_ms: state.time_ms(),
         actor: state.actor().to_owned(),
+        restored_from: None,
     };
-    state.put(key, &record)?;
-    state.put_raw(keys::tag_of(repository, digest, tag), Vec::new());
-    if let Some(former) = &former {
+    replace(state, repository, tag, former.as_ref(), Some(&record), Lineage::default())
+}
+
+/// Ends the `former` version of a tag, and begins a new one. Without a `record`, the tag is removed.
+pub(super) fn replace(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    tag: &Tag,
+    former: Option<&TagRecord>,
+    record: Option<&TagRecord>,
+    lineage: Lineage,
+) -> Result<(), StorageError> {
+    if let Some(former) = former {
         leave(state, repository, tag, former)?;
     }
-    history::tag_changed(state, repository, tag, Some(*digest), former.map(|former| former.digest))
+    match record {
+        Some(record) => {
+            state.put(keys::tag(repository, tag), record)?;
+            state.put_raw(keys::tag_of(repository, &record.digest, tag), Vec::new());
+        }
+        None => state.delete(keys::tag(repository, tag)),
+    }
+    let [digest, previous] = [record, former].map(|record| record.map(|record| record.digest));
+    history::tag_changed(state, repository, tag, digest, previous, lineage)
 }
 
 /// A tag no longer points at its previous manifest.
@@ -81,6 +100,7 @@ fn leave(
 ) -> Result<(), StorageError> {
     state.delete(keys::tag_of(repository, &former.digest, tag));
     history::keep_pair(state, repository, &former.digest, tag, former.revision)?;
+    history::keep_push(state, repository, tag, former)?;
     let now = state.time_ms();
     // The time is only needed by a rule.
     if state.rules().untagged_due_ms(repository, now).is_some() {
@@ -115,9 +135,7 @@ fn remove(
     tag: &Tag,
     former: &TagRecord,
 ) -> Result<(), StorageError> {
-    state.delete(keys::tag(repository, tag));
-    leave(state, repository, tag, former)?;
-    history::tag_changed(state, repository, tag, None, Some(former.digest))
+    replace(state, repository, tag, Some(former), None, Lineage::default())
 }
 
 /// Removes up to `limit` tags that point at a manifest, and returns how many. If a rule makes one of them immutable,

@@ -3,12 +3,12 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, history, keys};
+use super::{Applied, State, history, keys, shelf, sizes};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
 use crate::level;
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord, Parents};
+use crate::records::{BlobRecord, Candidate, FormerManifest, LinkRecord, ManifestRecord, Parents, Remains};
 
 /// A manifest was added to the repository: counts the uses of the digests that it names.
 pub(super) fn begin_uses(
@@ -162,19 +162,30 @@ pub(super) fn take_blob(state: &mut State<'_>, digest: &Digest) -> Result<Option
     Ok(Some(blob))
 }
 
-/// A manifest was deleted. If history needs it, it is kept until that history is forgotten, and so are the children of
-/// an index.
-pub(super) fn manifest_ends(
+/// Whether the history of a tag needs a manifest, by itself or as the child of a deleted index.
+pub(super) fn has_history(
+    state: &State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<bool, StorageError> {
+    let parents: Parents = state.get(&keys::child(repository, digest))?.unwrap_or_default();
+    Ok(parents.former > 0 || history::was_tagged(state, repository, digest)?)
+}
+
+/// Keeps a deleted manifest until its history is forgotten.
+pub(super) fn keep_former(
     state: &mut State<'_>,
     repository: &RepositoryName,
     digest: &Digest,
     record: ManifestRecord,
+    remains: Option<Remains>,
 ) -> Result<(), StorageError> {
-    let parents: Parents = state.get(&keys::child(repository, digest))?.unwrap_or_default();
-    if parents.former == 0 && !history::was_tagged(state, repository, digest)? {
-        return release(state, repository, digest, &record);
+    if remains.is_some() {
+        sizes::count_deleted(state, repository, |bytes| bytes.saturating_add(record.size))?;
     }
-    let mut former = FormerManifest { record, deleted_ms: state.time_ms(), deleted_at: state.index(), queued_ms: 0 };
+    count_shelved_uses(state, repository, &record, 1)?;
+    let mut former =
+        FormerManifest { record, deleted_ms: state.time_ms(), deleted_at: state.index(), queued_ms: 0, remains };
     if state.level()? >= level::SIZES {
         former.queued_ms = queued_ms(state, repository, former.deleted_ms);
         count_former_uses(state, repository, &former.record, 1)?;
@@ -207,6 +218,21 @@ fn count_former_uses(
     Ok(())
 }
 
+/// As [`count_former_uses`], for the blobs on the shelf.
+fn count_shelved_uses(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    manifest: &ManifestRecord,
+    change: i64,
+) -> Result<(), StorageError> {
+    for digest in manifest.named() {
+        if let Some(blob) = shelf::count(state, repository, &digest, change)? {
+            put_blob(state, &digest, blob, state.time_ms())?;
+        }
+    }
+    Ok(())
+}
+
 /// Removes a deleted manifest that was kept for history, because it was pushed again or that history is forgotten.
 /// Returns its record.
 pub(super) fn drop_former(
@@ -216,6 +242,10 @@ pub(super) fn drop_former(
 ) -> Result<Option<FormerManifest>, StorageError> {
     let key = keys::former(repository, digest);
     let Some(former) = state.get::<FormerManifest>(&key)? else { return Ok(None) };
+    if former.remains.is_some() {
+        sizes::count_deleted(state, repository, |bytes| bytes.saturating_sub(former.record.size))?;
+    }
+    count_shelved_uses(state, repository, &former.record, -1)?;
     if former.queued_ms > 0 {
         count_former_uses(state, repository, &former.record, -1)?;
         let ends = |parents: &mut Parents| parents.former = parents.former.saturating_sub(1);
@@ -228,7 +258,7 @@ pub(super) fn drop_former(
 }
 
 /// A manifest of the repository is no longer needed by anything.
-fn release(
+pub(super) fn release(
     state: &mut State<'_>,
     repository: &RepositoryName,
     digest: &Digest,

@@ -2,6 +2,7 @@
 
 mod memory;
 mod scenario;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,7 +11,9 @@ use flotilla_storage::{Algorithm, Digest};
 
 use super::memory::Memory;
 use crate::answer::Refusal;
-use crate::command::{Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Pulled, TagChange};
+use crate::command::{
+    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Pulled, TagChange, UndoAction, UndoStep,
+};
 use crate::records::{Candidate, DocumentVersion, RepositoryRecord, RepositorySize, TagRecord};
 use crate::state_machine::{Layout, Reader, keys};
 use crate::wire::{self, Kind};
@@ -70,7 +72,8 @@ fn change(word: &str) -> TagChange {
 /// `delete-manifest REPO NAME` · `move CHANGE…` · `rules REVISION|- RULES` · `touch REPO NAME` ·
 /// `collect LIMIT [ORPHANS]` · `collect-untagged REPO NAMES` · `document NAME REVISION|- [TEXT]` ·
 /// `documents REVISION|first|- NAME=TEXT|-…` · `level LEVEL` · `delete-repository REPO` · `pull REPO NAME TIME` ·
-/// `space RULES` · `evict REPO NAME` · `release REPO NAMES` · `block NAME NAMES|-` · `fetch …` as `put …`
+/// `space RULES` · `evict REPO NAME` · `release REPO NAMES` · `block NAME NAMES|-` · `fetch …` as `put …` ·
+/// `shelve REPO` · `resume REPO` · `revive REPO NAME` · `withdraw REPO NAME` · `revert REPO TAG FROM TO`
 pub(super) fn command(line: &str) -> Command {
     let words: Vec<&str> = line.split_whitespace().collect();
     let repository = words[1].split(':').next().and_then(|name| name.parse().ok());
@@ -127,6 +130,15 @@ pub(super) fn command(line: &str) -> Command {
         },
         "level" => Command::RaiseLevel { level: words[1].parse().expect("a level") },
         "delete-repository" => Command::DeleteRepository { repository },
+        "shelve" => Command::ShelveRepository { repository },
+        "resume" => Command::ResumeDeletion { repository },
+        "revive" => Command::Undo(vec![UndoStep { repository, action: UndoAction::Revive(digest(words[2])) }]),
+        "withdraw" => Command::Undo(vec![UndoStep { repository, action: UndoAction::Withdraw(digest(words[2])) }]),
+        "revert" => {
+            let [from, to] = [3, 4].map(|word| words[word].parse().expect("a revision"));
+            let action = UndoAction::Revert { tag: words[2].parse().expect("a tag"), from, to };
+            Command::Undo(vec![UndoStep { repository, action }])
+        }
         "release" => {
             Command::ReleaseBlobs(list(words.get(2)).into_iter().map(|blob| (repository.clone(), blob)).collect())
         }

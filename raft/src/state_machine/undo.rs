@@ -1,0 +1,137 @@
+//! Takes changes back. The plan was made from an earlier state, so each step checks again that it is still right.
+
+use flotilla_storage::{Digest, StorageError};
+
+use super::manifests::Keep;
+use super::{Applied, State, blobs, blocks, keys, manifests, sizes, tags};
+use crate::answer::Outcome;
+use crate::command::{UndoAction, UndoStep};
+use crate::names::{RepositoryName, Tag};
+use crate::records::{
+    BlobRecord, FormerManifest, Lineage, ManifestRecord, Parents, RepositoryDeletion, TagPush, TagRecord, TagVersion,
+};
+use crate::rules::MissingContent;
+
+/// Takes the steps that are possible.
+pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
+    for UndoStep { repository, action } in steps {
+        if state.is_full() {
+            return Ok(Ok(Outcome::Unfinished));
+        }
+        if state.being_deleted(repository)?.is_some() {
+            continue;
+        }
+        match action {
+            UndoAction::Revive(digest) => revive(state, repository, digest)?,
+            UndoAction::Revert { tag, from, to } => revert(state, repository, tag, *from, *to)?,
+            UndoAction::Withdraw(digest) => withdraw(state, repository, digest)?,
+            UndoAction::ForgetDeletion(began) => {
+                let key = keys::deleted(repository);
+                if state.get::<RepositoryDeletion>(&key)?.is_some_and(|deletion| deletion.began == *began) {
+                    state.delete(key);
+                }
+            }
+        }
+    }
+    Ok(Ok(Outcome::Done))
+}
+
+fn revive(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
+    let Some(FormerManifest { record, remains, .. }) = state.get(&keys::former(repository, digest))? else {
+        return Ok(());
+    };
+    let remains = remains.unwrap_or_default();
+    let can_be_listed = record.subject.is_none() || remains.referrer.is_some();
+    if !can_be_listed || !(remains.is_partial || has_content(state, repository, &record)?) {
+        return Ok(());
+    }
+    let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))? else { return Ok(()) };
+    blob.manifests += 1;
+    sizes::begin(state, &keys::manifest(repository, digest), repository, &mut blob)?;
+    state.put(keys::blob(digest), &blob)?;
+    for blob in record.named() {
+        blobs::unshelve(state, repository, &blob)?;
+    }
+    // It keeps its time, which policies take for its age.
+    manifests::add(state, repository, digest, &ManifestRecord { revision: state.index(), ..record }, remains.referrer)?;
+    // So it would be collected before its tag is back.
+    state.put(keys::untagged(repository, digest), &state.time_ms())?;
+    if let Some(pulled_ms) = remains.pulled_ms {
+        state.put(keys::pulled(repository, digest), &pulled_ms)?;
+    }
+    if remains.is_fetched {
+        state.put_raw(keys::fetched(repository, digest), Vec::new());
+    }
+    sizes::pushed(state, repository)
+}
+
+/// Whether everything is here that a push of the manifest would need (invariant I3).
+fn has_content(state: &State<'_>, repository: &RepositoryName, record: &ManifestRecord) -> Result<bool, StorageError> {
+    let allowed = state.rules().missing_content(repository);
+    let has = |digest: &Digest, places: &[fn(&RepositoryName, &Digest) -> Vec<u8>]| {
+        places
+            .iter()
+            .try_fold(false, |is_found, key| Ok::<_, StorageError>(is_found || state.exists(&key(repository, digest))?))
+    };
+    let mut is_whole = true;
+    for blob in record.blobs.iter().filter(|_| allowed != MissingContent::All) {
+        is_whole &= has(blob, &[keys::link, keys::shelved])?;
+    }
+    if allowed == MissingContent::Reject {
+        for child in &record.manifests {
+            is_whole &= has(child, &[keys::manifest])?;
+        }
+        for entry in &record.either {
+            is_whole &= has(entry, &[keys::link, keys::shelved, keys::manifest])?;
+        }
+    }
+    Ok(is_whole)
+}
+
+fn revert(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    tag: &Tag,
+    from: u64,
+    to: u64,
+) -> Result<(), StorageError> {
+    let newest = state.first_after(&keys::history(repository, tag), None)?;
+    let version: Option<TagVersion> = state.get(&keys::version(repository, tag, to))?;
+    if newest.is_none_or(|(key, _)| key != keys::version(repository, tag, from)) || (to > 0 && version.is_none()) {
+        return Ok(());
+    }
+    let record = version.and_then(|version| {
+        let TagPush { time_ms, revision, actor } = version.push(to);
+        Some(TagRecord {
+            digest: version.digest?,
+            revision: state.index(),
+            time_ms,
+            actor,
+            restored_from: Some(revision),
+        })
+    });
+    let current: Option<TagRecord> = state.get(&keys::tag(repository, tag))?;
+    let digest = record.as_ref().map(|record| &record.digest);
+    let is_possible =
+        digest.map_or(Ok(current.is_some()), |digest| state.exists(&keys::manifest(repository, digest)))?;
+    if !is_possible || tags::check(state, repository, tag, digest, None)?.is_some() {
+        return Ok(());
+    }
+    let lineage = Lineage { push: record.as_ref().map(TagRecord::push), repeats: Some(to) };
+    tags::replace(state, repository, tag, current.as_ref(), record.as_ref(), lineage)
+}
+
+fn withdraw(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
+    let Some(record) = state.get(&keys::manifest(repository, digest))? else { return Ok(()) };
+    let is_needed = state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
+        || state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0)
+        || blocks::refusal_below(state, repository, digest)?.is_some();
+    if is_needed {
+        return Ok(());
+    }
+    manifests::remove(state, repository, digest, record, Keep::Always)?;
+    let key = keys::former(repository, digest);
+    let Some(mut former) = state.get::<FormerManifest>(&key)? else { return Ok(()) };
+    former.remains.get_or_insert_default().is_withdrawn = true;
+    state.put(key, &former)
+}
