@@ -35,6 +35,7 @@ mod problems;
 #[cfg(any(fuzzing, test))]
 pub mod properties;
 mod remote;
+mod reporters;
 mod reports;
 mod request_id;
 mod running;
@@ -43,6 +44,7 @@ mod shares;
 mod signals;
 mod signatures;
 mod timestamp;
+mod undo;
 mod upkeep;
 mod uploads;
 mod upstream;

@@ -112,7 +112,14 @@ impl Node {
         let guard =
             Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
         Self {
-            running: Running::new(blobs.clone(), oci.clone(), fetcher.clone(), admission.clone(), kubernetes),
+            running: Running::new(
+                blobs.clone(),
+                oci.clone(),
+                fetcher.clone(),
+                admission.clone(),
+                kubernetes,
+                upkeep.reporters().clone(),
+            ),
             inspector: Inspector::new(consensus.clone(), oci.clone(), upkeep.clone()),
             admission,
             guard: Data::new(guard),

@@ -239,6 +239,11 @@ impl PeerClient {
         self.read(peer, "/settings", limit).await
     }
 
+    /// When other Kubernetes clusters last reported, as far as the peer knows.
+    pub(crate) async fn reports<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
+        self.read(peer, "/reporters", limit).await
+    }
+
     /// The problems and tasks of the peer. Releases before 0.12.1 answer 404.
     pub(crate) async fn health<T: DeserializeOwned>(
         &self,

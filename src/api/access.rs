@@ -53,7 +53,7 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
     }
     let needed = query(request, "may").and_then(|name| clap::ValueEnum::from_str(&name, false).ok());
-    let needed: Permission = needed.ok_or_else(|| refused("may must be pull, push, manage, audit or admin"))?;
+    let needed: Permission = needed.ok_or_else(|| refused("may must be pull, push, manage, report, audit or admin"))?;
     let repository = query(request, "repository").filter(|name| !name.is_empty());
     let repository = repository.map(|name| name.parse::<RepositoryName>()).transpose()?;
     let Explained { reason, exists, rule, near_miss } =
@@ -81,7 +81,7 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
 }
 
 /// The name of a client as access rules write it; empty for an anonymous one.
-fn full_name(who: &str) -> String {
+pub(super) fn full_name(who: &str) -> String {
     match who {
         "anonymous" => String::new(),
         OPERATOR => OPERATOR.to_owned(),

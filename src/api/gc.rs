@@ -103,6 +103,9 @@ pub(crate) struct RepositoryUse {
     pub(crate) untagged_due_at: Option<String>,
     /// Set if it is a deleted manifest that is kept for the history of a tag.
     pub(crate) former_manifest: Option<Unused>,
+    /// Whether it is a deleted blob that is kept for deleted manifests.
+    #[serde(default)]
+    pub(crate) is_deleted_blob: bool,
     /// Set if it is a blob that no manifest refers to.
     pub(crate) unused_blob: Option<Unused>,
     /// The number of manifests that refer to it.
@@ -121,9 +124,10 @@ impl From<CollectError> for HttpError {
         match error {
             CollectError::Propose(error) => error.into(),
             CollectError::Storage(error) => error.into(),
-            CollectError::Kubernetes(_) | CollectError::Pulls(_) | CollectError::Document(_) => {
-                Self::unavailable(error.to_string())
-            }
+            CollectError::Kubernetes(_)
+            | CollectError::Pulls(_)
+            | CollectError::Document(_)
+            | CollectError::Unreported(_) => Self::unavailable(error.to_string()),
         }
     }
 }
@@ -228,6 +232,7 @@ async fn explain(
             untagged_due_at: untagged_due_ms.map(rfc3339),
             repository: place.repository.into(),
             is_manifest: place.manifest,
+            is_deleted_blob: place.is_shelved,
             former_manifest: place.former.map(|former| kept(&former, &rules)),
             unused_blob: unused_blob.map(|link| unused(link.unused_since_ms, grace_ms)),
             uses,

@@ -325,10 +325,10 @@ fn read(
 fn last_push(repository: &Repository, tag: &Tag, revision: u64) -> Result<(u64, u64), StorageError> {
     // Pushing the same image again is not part of the history.
     if let Some(current) = repository.tag(tag)?.filter(|current| current.revision <= revision) {
-        return Ok((current.revision, current.time_ms));
+        return Ok((current.pushed_revision(), current.time_ms));
     }
     let then = repository.tag_at(tag, revision)?;
-    Ok(then.map_or((0, 0), |(moved, version)| (moved, version.time_ms)))
+    Ok(then.map(|(moved, version)| version.push(moved)).map_or((0, 0), |push| (push.revision, push.time_ms)))
 }
 
 #[cfg(test)]

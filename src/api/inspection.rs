@@ -45,7 +45,7 @@ pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -
     let digest = image.digest().await.map_err(|error| freshness.missing(error))?;
     let [findings, packages] = ["findings", "packages"].map(|name| query(&request, name).map(String::from));
     let (view, listing) = (View::of(&request)?, WantedRows { findings, packages, limit: ROWS_MAX });
-    let users = node.running.users(&view, false).await;
+    let users = node.running.users(&view, image.repository.name(), false).await;
     let body = node.inspector.examine(&view, PATIENCE, move |examiner| {
         let mut found =
             examiner.inspect(&image.repository, (image.tag().as_ref(), digest), Wanted::Newest, &listing)?;

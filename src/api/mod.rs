@@ -19,6 +19,7 @@ pub(crate) mod nodes;
 mod probes;
 pub(crate) mod promotions;
 pub(crate) mod report;
+mod reporters;
 pub(crate) mod repositories;
 pub(crate) mod retention;
 pub(crate) mod running;
@@ -27,6 +28,7 @@ pub(crate) mod status;
 pub(crate) mod tags;
 mod token;
 pub(crate) mod transaction;
+pub(crate) mod undo;
 mod watch;
 
 use flotilla_raft::Command;
@@ -51,6 +53,8 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     hooks::configure(routes);
     retention::configure(routes);
     repositories::configure(routes);
+    undo::configure(routes);
+    reporters::configure(routes);
     documents::configure(routes);
     routes.service(blocks::plan_block);
     routes.service(blocks::former_tags::blocked_tags);

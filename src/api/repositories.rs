@@ -5,19 +5,21 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fmt;
 
+use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, delete, get, web};
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Command, Registry, RepositoryName, RepositorySize, TotalSize};
+use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
+use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
-use crate::http::request::query;
+use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::http::view::{Repository, View};
 use crate::node::Node;
@@ -227,13 +229,18 @@ fn pullable(view: &View, now_ms: u64, after: Option<RepositoryName>, sort: Sort)
 pub(crate) struct RepositoryDeleted {
     /// The revision at which the last part was deleted.
     pub(crate) revision: u64,
+    /// Until when it can be restored, in RFC 3339 format; null if it was erased.
+    pub(crate) restorable_until: Option<String>,
 }
 
-/// Deletes a repository with all its images. This cannot be undone.
+/// Deletes a repository with all its images. It can be restored within `history`.
 ///
 /// Until it is gone, pushes to it get 503. If this request is interrupted, the leader deletes the rest.
 #[utoipa::path(
-    params(("repository" = String, Path, description = "The repository; may contain slashes")),
+    params(
+        ("repository" = String, Path, description = "The repository; may contain slashes"),
+        ("erase" = Option<bool>, Query, description = "For administrators: also delete its history, so that it cannot be restored"),
+    ),
     responses(
         (status = 200, body = RepositoryDeleted),
         (status = 403, description = "A rule makes one of its tags immutable"),
@@ -243,11 +250,19 @@ pub(crate) struct RepositoryDeleted {
 #[delete("/api/v1/repositories/{repository:.+}")]
 async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;
+    let erases = query(&request, "erase").map_or(Ok(false), |text| text.parse());
+    let erases = erases.map_err(|_| HttpError::bad_request(Code::Unsupported, "erase must be true or false"))?;
+    if erases && !client(&request)?.may(Permission::Admin, None) {
+        let message =
+            "erasing a repository needs the permission admin: delete it without erasing, or ask an administrator";
+        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+    }
     node.oci.check_deletable(&repository, None).await?;
-    let repository = repository.name().clone();
-    super::require_level(&node, Command::DeleteRepository { repository: repository.clone() }.level()).await?;
-    let answer = node.upkeep.delete_repository(repository).await?;
+    super::require_level(&node, level::RETENTION).await?;
+    let answer = node.upkeep.delete_repository(repository.name(), erases).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     node.consensus.wait_applied_everywhere(answer.revision).await;
-    Ok(at_revision(answer.revision, Freshness::Current, &RepositoryDeleted { revision: answer.revision }))
+    let kept_until_ms = repository.deletion()?.map(|it| it.kept_until_ms(repository.name(), &node.consensus.rules()));
+    let deleted = RepositoryDeleted { revision: answer.revision, restorable_until: kept_until_ms.map(rfc3339) };
+    Ok(at_revision(answer.revision, Freshness::Current, &deleted))
 }

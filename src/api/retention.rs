@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
+use flotilla_raft::DocumentName;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use super::documents::{documents_in, refused, retention_with};
+use super::documents::{documents_or_none, refused, retention_with};
 use crate::documents::delegation::is_retention;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
+use crate::http::request::query_all;
 use crate::http::revision::at_revision;
 use crate::inspection::OldScans;
 use crate::node::Node;
@@ -44,6 +46,9 @@ pub(crate) struct RetentionPlan {
     /// Whether there may be more of them, because not all could be read in time.
     #[serde(default)]
     pub(crate) has_unread_scans: bool,
+    /// The Kubernetes clusters that do not report. No tag or image is deleted until they do.
+    #[serde(default)]
+    pub(crate) silent_clusters: Vec<String>,
 }
 
 /// A tag that no retention rule keeps.
@@ -93,11 +98,12 @@ async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError
     let scans = node.inspector.old_scans(None).await?;
     let _turn = shares::turn().await?;
     let expired = node.upkeep.expired_tags(PLAN_MAX).await?;
-    Ok(at_revision(revision, freshness, &plan_of(expired, scans)))
+    Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.upkeep.reporters().silent().await?)))
 }
 
-/// Lists the tags that these retention rules would delete. Applies nothing, and lists no images without a tag.
+/// Lists what these retention rules would delete. Applies nothing.
 #[utoipa::path(
+    params(("delete" = Option<String>, Query, description = "A document that is deleted at the same time. May be repeated. The body may then be `[]`")),
     request_body(content = String, content_type = "application/yaml", description = "Documents of the kind `retention`. Those in force with other names count, too"),
     responses((status = 200, body = RetentionPlan), (status = 400, description = "The document is invalid")),
 )]
@@ -107,26 +113,23 @@ async fn preview_retention(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let documents = documents_in(&node, &request, payload).await?;
-    if !documents.iter().any(|document| is_retention(&document.name)) {
+    let deleted =
+        query_all(&request, "delete").iter().map(|name| name.parse()).collect::<Result<Vec<DocumentName>, _>>()?;
+    let documents = documents_or_none(&node, &request, payload, !deleted.is_empty()).await?;
+    if deleted.is_empty() && !documents.iter().any(|document| is_retention(&document.name)) {
         return Err(refused("the body has no document with `kind: retention`"));
     }
     let freshness = node.catch_up().await?;
-    let (rules, _) = retention_with(&node, documents, Vec::new()).await?;
+    let (rules, _) = retention_with(&node, documents, deleted).await?;
     let revision = node.consensus.applied_index();
     let rules = Arc::new(rules);
     let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = shares::turn().await?;
-    // When images without a tag are due follows from the rules in force, so that would mislead.
-    let expired = node.upkeep.expired_if(rules, PLAN_MAX).await?;
-    Ok(at_revision(
-        revision,
-        freshness,
-        &plan_of(Expired { untagged: Vec::new(), untagged_total: 0, ..expired }, scans),
-    ))
+    let expired = node.upkeep.expired_if(rules, PLAN_MAX, true).await?;
+    Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.upkeep.reporters().silent().await?)))
 }
 
-fn plan_of(expired: Expired, scans: OldScans) -> RetentionPlan {
+fn plan_of(expired: Expired, scans: OldScans, silent_clusters: Vec<String>) -> RetentionPlan {
     let tags = expired.tags.into_iter().map(|one| RetentionTag {
         repository: one.repository.into(),
         tag: one.tag.to_string(),
@@ -155,6 +158,7 @@ fn plan_of(expired: Expired, scans: OldScans) -> RetentionPlan {
             .collect(),
         scans_total: scans.manifests.len() as u64,
         has_unread_scans: scans.is_incomplete,
+        silent_clusters,
     }
 }
 

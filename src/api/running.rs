@@ -51,7 +51,8 @@ pub(crate) struct StoppedImages {
 
 /// Lists the images of all pods and workloads, and whether they would start if every other registry were down.
 #[utoipa::path(
-    params(("mirrored" = Option<String>, Query,
+    params(("cluster" = Option<String>, Query, description = "Only the cluster that reports under this name"),
+        ("mirrored" = Option<String>, Query,
         description = "A registry whose images machines pull from here, besides those that the chart has set up. May be repeated")),
     responses((status = 200, body = RunningImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 )]
@@ -60,13 +61,14 @@ async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let mirrored = query_all(&request, "mirrored").iter().map(|host| registry_of(host)).collect::<Result<Vec<_>, _>>();
     let mirrored = mirrored.map_err(|invalid| refused(format_args!("mirrored: {invalid}")))?;
     let freshness = node.catch_up().await?;
-    let images = node.running.images(&mirrored).await?;
+    let images = node.running.images(&mirrored, query(&request, "cluster").as_deref()).await?;
     Ok(at_revision(images.revision, freshness, &images))
 }
 
 /// Searches the scans and SBOMs of the images of all pods and workloads. Takes either `cve` or `package`.
 #[utoipa::path(
     params(
+        ("cluster" = Option<String>, Query, description = "Only the cluster that reports under this name"),
         ("cve" = Option<String>, Query, description = "The id of a vulnerability, such as `CVE-2026-1234`"),
         ("package" = Option<String>, Query, description = "A part of a package's name, or `NAME@VERSION`"),
     ),
@@ -81,7 +83,10 @@ async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<H
     };
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
-    let exposure = node.running.exposure(&node.inspector, &View::of(&request)?, question).await?;
+    let exposure = node
+        .running
+        .exposure(&node.inspector, &View::of(&request)?, question, query(&request, "cluster").as_deref())
+        .await?;
     Ok(at_revision(revision, freshness, &exposure))
 }
 

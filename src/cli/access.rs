@@ -27,7 +27,7 @@ pub(super) struct Can {
     /// What they want to do
     permission: Permission,
 
-    /// The repository; default: any
+    /// The repository, or the cluster for `report`; default: any
     repository: Option<String>,
 
     #[command(flatten)]
@@ -54,6 +54,9 @@ impl AccessCommand {
                 (if *allowed { "may" } else { "may not" }, repository.as_deref().unwrap_or("some repositories"));
             match permission {
                 Permission::Audit | Permission::Admin => format!("{who} {may} {permission}: {reason}"),
+                Permission::Report => {
+                    format!("{who} {may} report for {}: {reason}", repository.as_deref().unwrap_or("some clusters"))
+                }
                 _ => format!("{who} {may} {permission} {what}: {reason}"),
             }
         };

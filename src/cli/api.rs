@@ -36,7 +36,7 @@ pub(super) use failure::{Failure, GaveUp, NoAnswer, PATIENCE, PAUSE, accepted, p
 const LIMIT: Duration = Duration::from_secs(15);
 
 /// Time limit for requests that change something.
-const LONG_LIMIT: Duration = Duration::from_secs(600);
+pub(super) const LONG_LIMIT: Duration = Duration::from_secs(600);
 
 /// Time limit for connecting, and for the startup probe.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);

@@ -20,11 +20,11 @@ use crate::documents::{Document, files, join, parse_stored, removals};
 use crate::values::text;
 
 /// Apply documents from files: all of them or none. They are settings, policies, signers, blocks, access
-/// rules, retention rules with quotas, issuers, accounts and hooks.
+/// rules, retention rules with quotas, issuers, accounts, hooks and clusters.
 ///
 /// Each replaces the whole document with its name; other documents only change with --prune. In a terminal, the command asks before
-/// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, and before it
-/// stops images that run in Kubernetes from starting again.
+/// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, before it
+/// stops images that run in Kubernetes from starting again, and before it applies retention rules that delete something.
 #[derive(Debug, clap::Args)]
 pub(super) struct Apply {
     /// A YAML or JSON file, a directory of such files (without subdirectories), or - for standard input. `---`
@@ -144,7 +144,8 @@ impl Apply {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
         }
-        let (mut is_asked, mut changes_retention, mut deciding) = (false, false, Vec::new());
+        let (mut is_asked, mut deciding) = (false, Vec::new());
+        let (mut new_rules, mut deleted_rules) = (Vec::new(), Vec::new());
         let body =
             if documents.is_empty() { "[]".to_owned() } else { join(documents.iter().map(|it| it.text.clone())) };
         let planned = match source {
@@ -154,7 +155,8 @@ impl Apply {
         for name in planned.iter().filter(|it| it.result == DocumentResult::Deleted).map(|it| &it.document) {
             complain(format_args!("{name}: this deletes it, because the source no longer has it"));
             show_stopped_without(&self.node, name, &[]).await;
-            (is_asked, changes_retention) = (true, changes_retention || name.kind() == "retention");
+            is_asked = true;
+            deleted_rules.extend((name.kind() == "retention").then_some(name));
         }
         for Document { name, text: declared, .. } in documents {
             let plan = planned.iter().find(|change| change.document == *name);
@@ -178,12 +180,14 @@ impl Apply {
                 is_asked = true;
             }
             is_asked |= self.show(name, old.as_deref(), text);
-            changes_retention |= old.as_ref() != Some(text) && name.kind() == "retention";
+            new_rules.extend((old.as_ref() != Some(text) && name.kind() == "retention").then(|| text.clone()));
             if old.as_ref() != Some(text) && decides_on_pods(name) {
                 deciding.push((name.clone(), text.clone()));
             }
         }
         is_asked |= show_stopped(&self.node, deciding).await;
+        let changes_retention = !new_rules.is_empty() || !deleted_rules.is_empty();
+        is_asked |= retention::show_deletions(&self.node, new_rules, &deleted_rules).await;
         if is_asked && !self.yes {
             match confirm::ask("Apply this?", self.is_piped()).await? {
                 Some(is_confirmed) => ensure!(is_confirmed, "Nothing was changed"),

@@ -11,6 +11,7 @@ use super::api::{self, Node};
 use super::confirm;
 use super::input;
 use super::output::{Format, complain, say, say_document, table};
+use super::retention::show_deletions;
 use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions};
 use crate::documents::{join, removals, yaml};
@@ -195,6 +196,8 @@ impl Rollback {
                 Some(text) => show_removed_rules(&self.node, &self.document, text).await?,
                 None => false,
             };
+            let rules = Vec::from_iter(text.clone().filter(|_| self.document.kind() == "retention"));
+            let removes = show_deletions(&self.node, rules, &[]).await || removes;
             let deciding = text.filter(|_| decides_on_pods(&self.document)).map(|text| (self.document.clone(), text));
             if (show_stopped(&self.node, Vec::from_iter(deciding)).await || removes) && !self.yes {
                 ensure!(confirm::ask("Restore it?", false).await? != Some(false), "Nothing was changed");
@@ -211,6 +214,15 @@ impl Delete {
             let policies = if is_signer { texts(&self.node, Some("policy"), None).await? } else { Vec::new() };
             let empty = format!("kind: {}", self.document.kind());
             let removes = show_removed_rules(&self.node, &self.document, &empty).await?;
+            let rules = Vec::from_iter((self.document.kind() == "retention").then_some(&self.document));
+            let is_cluster = self.document.kind() == "cluster";
+            if is_cluster {
+                complain(format_args!(
+                    "{}: without it, retention and eviction may delete what this cluster runs",
+                    self.document
+                ));
+            }
+            let removes = show_deletions(&self.node, Vec::new(), &rules).await || removes || is_cluster;
             if (show_stopped_without(&self.node, &self.document, &policies).await || removes) && !self.yes {
                 ensure!(confirm::ask("Delete it?", false).await? != Some(false), "Nothing was changed");
             }

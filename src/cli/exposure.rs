@@ -14,9 +14,11 @@ use crate::timestamp::ago;
 const UNKNOWN_MAX: usize = 20;
 
 /// Asks a node, and prints its answer.
-pub(super) async fn search(query: &Query, question: &Question) -> anyhow::Result<()> {
+pub(super) async fn search(query: &Query, question: &Question, cluster: Option<&str>) -> anyhow::Result<()> {
     let name = if matches!(question, Question::Package(..)) { "package" } else { "cve" };
-    let fill = |request: RequestBuilder| request.query(&[(name, question.to_string())]).timeout(api::PATIENCE);
+    let fill = |request: RequestBuilder| {
+        request.query(&[(name, question.to_string())]).query(&[("cluster", cluster)]).timeout(api::PATIENCE)
+    };
     let found = accepted(query.node.open(Method::GET, "/api/v1/running/search", fill).await?).await?.json().await?;
     query.show(&found, |found: &Exposure| {
         let tables = [affected(found), unknown(found)].into_iter().flatten();

@@ -106,6 +106,9 @@ fn explanation(found: &DigestUse) -> Vec<String> {
         if let Some(Unused { unused_since, due_at }) = &place.unused_blob {
             lines.push(format!("deleted from {name} after {due_at}: unused since {unused_since}"));
         }
+        if place.is_deleted_blob {
+            lines.push(format!("kept for history: a deleted blob of {name}, until the deleted images with it expire"));
+        }
         if place.uses > 0 {
             let used_by = place.used_by.join(", ");
             let more = if place.uses > place.used_by.len() as u64 { ", …" } else { "" };

@@ -28,7 +28,7 @@ const HABITS: &[(&str, Remedy)] = &[
     ("repo", Run("repository")),
     ("image|tag inspect", Run("inspect")),
     ("image ls|list", Run("repository list")),
-    ("user|robot|tag|repository|node|registry ls", Run("$1 list")),
+    ("user|robot|tag|repository|node|registry|reporter ls", Run("$1 list")),
     ("user|robot create", Run("$1 add")),
     ("user|robot|tag|repository rm|remove", Run("$1 delete")),
     ("registry delete|rm|remove", Run("logout")),
@@ -40,8 +40,9 @@ const HABITS: &[(&str, Remedy)] = &[
     ("get|delete policies", Run("$1 policy")),
     ("get|delete signers", Run("$1 signer")),
     ("get|delete blocks", Run("$1 block")),
+    ("get|delete clusters", Run("$1 cluster")),
     ("get|delete issuers", Run("$1 issuer")),
-    ("get|delete|history|rollback user|robot|policy|signer|block|issuer *", Run("$1 $2/$3")),
+    ("get|delete|history|rollback user|robot|policy|signer|block|issuer|cluster *", Run("$1 $2/$3")),
     ("delete|history|rollback tag", Run("tag $1")),
     ("delete repository|repo", Run("repository delete")),
     ("delete node", Advise("use `flotilla node decommission NAME`, or `flotilla node remove NAME` if it is lost")),
@@ -53,7 +54,10 @@ const HABITS: &[(&str, Remedy)] = &[
     ("push|pull", Advise("use docker, podman, skopeo or crane to $1 images; `flotilla login` logs them in, too")),
     ("backup|backups list|ls", Run("export list")),
     ("backup|backups", Advise("`flotilla export --everything ARCHIVE` writes a backup; `export list` lists them")),
-    ("restore", Advise("`flotilla import --everything ARCHIVE` restores a backup")),
+    (
+        "restore",
+        Advise("`flotilla import --everything ARCHIVE` restores a backup, and `repository restore NAME` a repository"),
+    ),
 ];
 
 /// The command line that was meant, with the name of the program.

@@ -10,10 +10,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 10] = [
     ("Operate the cluster", &["status", "cluster", "node", "drill", "scrub", "fsck"]),
     ("Change settings, rules and policies", &["apply", "get", "history", "rollback", "delete"]),
     ("Find and ship images", &["repository", "tag", "inspect", "promote"]),
-    ("Manage images", &["watch", "hook", "retention", "gc", "block", "unblock"]),
+    ("Manage images", &["watch", "hook", "retention", "gc", "block", "unblock", "undo"]),
     ("Control access", &["user", "robot", "access", "audit"]),
     ("Back up and migrate", &["export", "import"]),
-    ("Work with Kubernetes", &["policy", "running", "node-setup", "credential-provider"]),
+    ("Work with Kubernetes", &["policy", "running", "reporter", "node-setup", "credential-provider"]),
     ("Set up your shell", &["completions"]),
 ];
 

@@ -45,6 +45,11 @@ pub(super) fn time(text: &str) -> Result<String, &'static str> {
     Ok(rfc3339(time.as_millis() as u64))
 }
 
+/// The same for the end of a period, which includes all of a date.
+pub(super) fn end(text: &str) -> Result<String, &'static str> {
+    time(&values::duration::end_of_date(text))
+}
+
 /// Parses the name of a repository, also after a prefix such as `docker://`. What follows that usually begins with a
 /// registry, and then the error says to leave it out.
 pub(super) fn repository(text: &str) -> Result<RepositoryName, String> {

@@ -42,6 +42,7 @@ mod promote;
 #[cfg(test)]
 mod reference_tests;
 mod remembered;
+mod reporter;
 mod repository;
 mod retention;
 mod running;
@@ -54,6 +55,7 @@ mod stopped;
 mod surface_tests;
 mod tag;
 mod tag_list;
+mod undo;
 mod watch;
 
 use std::ffi::OsString;
@@ -133,6 +135,9 @@ enum Command {
     Tag(tag::TagCommand),
     Inspect(inspect::Inspect),
     Promote(promote::Promote),
+    Undo(undo::Undo),
+    #[command(subcommand)]
+    Reporter(reporter::ReporterCommand),
     Watch(watch::Watch),
     Completions(completions::Completions),
 }
@@ -200,6 +205,8 @@ pub(crate) fn run() -> ExitCode {
         Command::Tag(tag) => tag.run(),
         Command::Inspect(inspect) => inspect.run(),
         Command::Promote(promote) => promote.run(),
+        Command::Undo(undo) => undo.run(),
+        Command::Reporter(reporter) => reporter.run(),
         Command::Watch(watch) => watch.run(),
         Command::Completions(completions) => completions.run(Cli::command()),
     };

@@ -1,4 +1,4 @@
-//! `flotilla repository`: lists repositories with their sizes, and deletes them.
+//! `flotilla repository`: lists repositories with their sizes, deletes and restores them.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -10,16 +10,19 @@ use reqwest::Method;
 
 use super::api::{self, Query};
 use super::documents::texts;
-use super::input;
+use super::image_names::if_earlier_release;
 use super::output::{complain, prompt, table};
+use super::{input, undo};
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
+use crate::api::undo::DeletedRepositories;
 use crate::documents::signer::Signer;
 
-/// List repositories with their sizes, and delete them
+/// List repositories with their sizes, delete and restore them
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum RepositoryCommand {
     List(List),
     Delete(Delete),
+    Restore(RestoreRepository),
 }
 
 /// Print repositories with their sizes, and how full each quota is
@@ -32,16 +35,24 @@ pub(super) struct List {
     #[arg(long, value_enum, default_value_t = Sort::Name)]
     sort: Sort,
 
+    /// List the deleted repositories that can be restored instead
+    #[arg(long, conflicts_with = "sort")]
+    deleted: bool,
+
     #[command(flatten)]
     query: Query,
 }
 
-/// Delete a repository with all its images. This cannot be undone
+/// Delete a repository with all its images. It can be restored within `history`
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
     /// The repository
     #[arg(value_parser = input::repository)]
     repository: RepositoryName,
+
+    /// Also delete its history, to free the space sooner. This cannot be undone, and needs the permission `admin`
+    #[arg(long)]
+    erase: bool,
 
     /// Do not ask for confirmation
     #[arg(long)]
@@ -51,11 +62,28 @@ pub(super) struct Delete {
     query: Query,
 }
 
+/// Bring a deleted repository back, with its images, tags and signatures
+#[derive(Debug, clap::Args)]
+pub(super) struct RestoreRepository {
+    /// The repository
+    #[arg(value_parser = input::repository)]
+    repository: RepositoryName,
+
+    #[command(flatten)]
+    query: Query,
+}
+
 impl RepositoryCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         api::run(async {
             match self {
-                Self::List(List { sort, query }) => {
+                Self::List(List { deleted: true, query, .. }) => query
+                    .print(Method::GET, "/api/v1/deleted-repositories", deleted)
+                    .await
+                    .map(drop)
+                    .map_err(if_earlier_release),
+                Self::Restore(RestoreRepository { repository, query }) => undo::restore(&query, &repository).await,
+                Self::List(List { sort, query, .. }) => {
                     let path = format!("/api/v1/repositories?sort={}", format!("{sort:?}").to_lowercase());
                     query.print(Method::GET, &path, list).await.map(drop)
                 }
@@ -78,20 +106,53 @@ impl Delete {
                 ));
             }
         }
-        ensure!(self.yes || is_confirmed(name)?, "Nothing was deleted");
+        let is_kept = self
+            .query
+            .node
+            .get::<DeletedRepositories>("/api/v1/deleted-repositories")
+            .await
+            .is_ok_and(|(it, _)| !it.erases);
+        ensure!(self.yes || is_confirmed(name, self.erase || !is_kept)?, "Nothing was deleted");
         // With slashes, some names would be those of other routes.
-        let path = format!("/api/v1/repositories/{}", name.as_str().replace('/', "%2F"));
-        let text = |_: &RepositoryDeleted| format!("Deleted {name}.");
+        let path = format!("/api/v1/repositories/{}?erase={}", name.as_str().replace('/', "%2F"), self.erase);
+        let text = |done: &RepositoryDeleted| match &done.restorable_until {
+            Some(time) => format!(
+                "Deleted {name}. Until {} UTC, `flotilla repository restore {name}` brings it back.",
+                minute(time)
+            ),
+            None => format!("Deleted {name}. It cannot be restored."),
+        };
         self.query.print(Method::DELETE, &path, text).await.map(drop)
     }
 }
 
-fn is_confirmed(name: &RepositoryName) -> anyhow::Result<bool> {
+fn is_confirmed(name: &RepositoryName, erases: bool) -> anyhow::Result<bool> {
     ensure!(std::io::stdin().is_terminal(), "Use --yes to delete {name} with all its images");
-    prompt(format_args!("This deletes {name} with all its images. Type its name to confirm:"));
+    let more = if erases { " and their history, for good" } else { "" };
+    prompt(format_args!("This deletes {name} with all its images{more}. Type its name to confirm:"));
     let mut typed = String::new();
     std::io::stdin().read_line(&mut typed)?;
     Ok(typed.trim() == name.as_str())
+}
+
+fn minute(time: &str) -> String {
+    format!("{time:.16}").replace('T', " ")
+}
+
+fn deleted(all: &DeletedRepositories) -> String {
+    let mut table = table(["repository", "size", "deleted", "by", "kept until"]);
+    for one in &all.repositories {
+        let size = ByteSize(one.bytes).to_string();
+        table.add_row([
+            &one.repository,
+            &size,
+            &minute(&one.deleted_at),
+            &one.deleted_by,
+            &minute(&one.restorable_until),
+        ]);
+    }
+    let more = if all.more { "\n… and more" } else { "" };
+    if table.is_empty() { "No deleted repository can be restored.".to_owned() } else { table.trim_fmt() + more }
 }
 
 fn list(all: &Repositories) -> String {
@@ -107,7 +168,7 @@ fn list(all: &Repositories) -> String {
 
 fn sizes(all: &Repositories) -> String {
     if all.total == 0 {
-        return "There are no repositories.".to_owned();
+        return "There are no repositories. `--deleted` lists those that can be restored.".to_owned();
     }
     let mut table = table(["repository", "size", "shared", "growth", "last push"]);
     for one in &all.repositories {

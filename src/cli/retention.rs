@@ -5,15 +5,19 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
+use flotilla_raft::DocumentName;
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Node, Query};
-use super::output::{complain, counted, table};
+use super::output::{complain, counted, progress, table};
 use crate::api::retention::{RetentionPlan, RetentionReport};
 use crate::documents::{files, parse_stored};
 use crate::values::text;
 
 const PLAN: &str = "/api/v1/retention/plan";
+
+/// How many tags, and how many images without one, are named before rules are applied.
+const SHOWN_MAX: usize = 20;
 
 /// Show which tags the retention rules would delete, or delete them now
 #[derive(Debug, clap::Subcommand)]
@@ -69,15 +73,46 @@ impl Plan {
             response.status() != StatusCode::NOT_FOUND,
             "this node runs an earlier release, which cannot try rules: apply them, and read the plan within an hour"
         );
-        self.query.show(&api::accepted(response).await?.json().await?, |found: &RetentionPlan| {
-            let start = if found.total + found.scans_total > 0 {
-                " Deletion begins an hour after you apply these rules."
-            } else {
-                ""
-            };
-            format!("{}{start}", tags_and_scans(found))
-        })
+        self.query.show(&api::accepted(response).await?.json().await?, preview)
     }
+}
+
+/// Prints what would be deleted, and when, if these retention documents were applied and deleted. Returns whether that is
+/// anything, or may be.
+pub(super) async fn show_deletions(node: &Node, applied: Vec<String>, deleted: &[&DocumentName]) -> bool {
+    if applied.is_empty() && deleted.is_empty() {
+        return false;
+    }
+    let query = Vec::from_iter(deleted.iter().map(|name| ("delete", name.as_str())));
+    let body = if applied.is_empty() { "[]".to_owned() } else { crate::documents::join(applied) };
+    let found = async {
+        let fill = |request: reqwest::RequestBuilder| request.query(&query).body(body).timeout(api::PATIENCE);
+        let response = node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
+        // An earlier release, or a refusal that the next request will get as well.
+        if response.status().is_client_error() {
+            return anyhow::Ok(None);
+        }
+        Ok(Some(api::accepted(response).await?.json::<RetentionPlan>().await?))
+    };
+    match found.await {
+        Ok(Some(mut found)) if found.total + found.scans_total + found.untagged_total > 0 => {
+            found.tags.truncate(SHOWN_MAX);
+            found.untagged.truncate(SHOWN_MAX);
+            preview(&found).lines().for_each(progress);
+            true
+        }
+        Ok(_) => false,
+        Err(error) => {
+            complain(format_args!("warning: cannot check what these rules would delete: {error:#}"));
+            true
+        }
+    }
+}
+
+fn preview(found: &RetentionPlan) -> String {
+    let start =
+        if found.total + found.scans_total > 0 { " Deletion begins an hour after you apply these rules." } else { "" };
+    format!("{}{start}{}", tags_and_scans(found), rest(found))
 }
 
 /// Says what rules that were just applied will delete.
@@ -96,16 +131,26 @@ pub(super) async fn warn_of_deletions(node: &Node) {
 }
 
 fn plan(plan: &RetentionPlan) -> String {
-    let tags = tags_and_scans(plan);
+    [tags_and_scans(plan), rest(plan)].concat()
+}
+
+/// What follows the tags of a plan.
+fn rest(plan: &RetentionPlan) -> String {
+    let silent = plan.silent_clusters.join(", ");
+    let pause = if silent.is_empty() {
+        silent
+    } else {
+        format!("\nRetention is paused until these clusters report: {silent}.")
+    };
     if plan.untagged_total == 0 {
-        return tags;
+        return pause;
     }
     let mut table = table(["repository", "image without a tag", "since", "deleted after"]);
     for one in &plan.untagged {
         table.add_row([&one.repository, &one.digest, &one.untagged_since, &one.due_at]);
     }
     let more = if plan.untagged_total > plan.untagged.len() as u64 { "\n… and more" } else { "" };
-    format!("{tags}\n\n{}{more}", table.trim_fmt())
+    format!("\n\n{}{more}{pause}", table.trim_fmt())
 }
 
 fn tags_and_scans(plan: &RetentionPlan) -> String {

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Query};
-use super::exposure;
 use super::output::{complain, table};
+use super::{exposure, reporter};
 use crate::api::running::WantedImage;
 use crate::documents::image_reference::ImageReference;
 use crate::reports::Question;
@@ -32,6 +32,10 @@ pub(super) struct RunningCommand {
     #[arg(long, value_name = "REGISTRY", value_parser = |text: &str| registry_of(text).map_err(|invalid| invalid.to_string()))]
     mirrored: Vec<String>,
 
+    /// Only the cluster that reports under this name
+    #[arg(long, value_name = "NAME", value_parser = reporter::cluster)]
+    cluster: Option<String>,
+
     /// List the images whose scans have this vulnerability, such as CVE-2026-1234
     #[arg(long, value_name = "ID", value_parser = Question::vulnerability, conflicts_with_all = ["package", "fetch", "mirrored"])]
     cve: Option<Question>,
@@ -47,7 +51,8 @@ pub(super) struct RunningCommand {
 impl RunningCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         if let Some(question) = self.cve.as_ref().or(self.package.as_ref()) {
-            return api::run(exposure::search(&self.query, question)).map(|()| ExitCode::SUCCESS);
+            return api::run(exposure::search(&self.query, question, self.cluster.as_deref()))
+                .map(|()| ExitCode::SUCCESS);
         }
         api::run(async {
             let (mut is_complete, fetched) =
@@ -70,10 +75,9 @@ impl RunningCommand {
 
     async fn list(&self) -> anyhow::Result<RunningImages> {
         let mirrored: Vec<_> = self.mirrored.iter().map(|registry| ("mirrored", registry)).collect();
-        let answer = self
-            .query
-            .node
-            .open(Method::GET, "/api/v1/running", |request| request.query(&mirrored).timeout(api::PATIENCE));
+        let answer = self.query.node.open(Method::GET, "/api/v1/running", |request| {
+            request.query(&mirrored).query(&[("cluster", &self.cluster)]).timeout(api::PATIENCE)
+        });
         Ok(api::accepted(answer.await?).await?.json().await?)
     }
 
@@ -115,7 +119,14 @@ fn text(found: &RunningImages) -> String {
             one.alarm().into_iter().chain(Some(one.obstacles()).filter(|text| !text.is_empty())).chain(one.remarks()),
         );
         table.add_row(
-            [&*one.image, &one.pods.to_string(), one.origin()].into_iter().chain(answers).chain([&*notes.join("; ")]),
+            [
+                &*one.image,
+                &one.cluster.as_ref().map_or(one.pods.to_string(), |name| format!("in {name}")),
+                one.origin(),
+            ]
+            .into_iter()
+            .chain(answers)
+            .chain([&*notes.join("; ")]),
         );
     }
     let can_fetch = found.images.iter().any(|one| one.can_be_fetched() && one.missing.is_some());

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::GlobMatcher;
+use flotilla_raft::{RepositoryName, level};
 use serde::Deserialize;
 
 use super::account::is_name;
@@ -37,6 +37,8 @@ pub(crate) enum Permission {
     Push,
     /// Delete from it and roll it back.
     Manage,
+    /// Report what another Kubernetes cluster runs.
+    Report,
     /// See the state of the cluster, the documents and the audit records.
     Audit,
     /// Everything.
@@ -44,9 +46,9 @@ pub(crate) enum Permission {
 }
 
 impl Permission {
-    /// Whether this permission includes another one. `audit` includes nothing else.
+    /// Whether this permission includes another one. `report` and `audit` include nothing else.
     pub(crate) fn includes(self, other: Self) -> bool {
-        self == other || self == Self::Admin || (self != Self::Audit && other != Self::Audit && self > other)
+        self == other || self == Self::Admin || (self <= Self::Manage && self > other)
     }
 }
 
@@ -56,6 +58,7 @@ impl fmt::Display for Permission {
             Self::Pull => "pull",
             Self::Push => "push",
             Self::Manage => "manage",
+            Self::Report => "report",
             Self::Audit => "audit",
             Self::Admin => "admin",
         })
@@ -89,13 +92,16 @@ struct WrittenRule {
     #[cfg_attr(test, schema(value_type = Vec<stand_ins::Subject>, min_items = 1))]
     who: Vec<String>,
     /// The permission. `push` includes `pull`, `manage` includes both, and `admin` includes everything. `audit` shows
-    /// the state of the cluster, the documents and the audit log.
+    /// the state of the cluster, the documents and the audit log. `report` only allows reports about `clusters`.
     may: Permission,
     /// The repositories. Required for `pull`, `push` and `manage`. Not allowed for `audit` and `admin`, which apply to
     /// the whole registry.
     #[serde(default)]
     #[cfg_attr(test, schema(value_type = Vec<stand_ins::Glob>))]
     repositories: Vec<String>,
+    /// Only for `report`, which requires it: the names of the Kubernetes clusters.
+    #[cfg_attr(test, schema(value_type = Option<Vec<stand_ins::Glob>>))]
+    clusters: Option<Vec<String>>,
 }
 
 /// The rules of a document, or those in force of all of them.
@@ -108,6 +114,7 @@ struct Rule {
     place: String,
     who: BTreeSet<String>,
     may: Permission,
+    /// For `report`, these are the clusters. Their names are valid for repositories, too.
     repositories: Vec<GlobMatcher>,
 }
 
@@ -127,10 +134,10 @@ impl AccessRules {
     pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         let Written { name, delegations, rules, .. } = yaml(text)?;
         let part = Part::new(name, delegations)?;
-        let is_global = |rule: &WrittenRule| matches!(rule.may, Permission::Admin | Permission::Audit);
+        let is_global =
+            |rule: &WrittenRule| matches!(rule.may, Permission::Admin | Permission::Audit | Permission::Report);
         if let Some(number) = rules.iter().position(is_global).filter(|_| part.name.is_some()) {
-            let reason =
-                "admin and audit apply to the whole registry, so only the document without a name can grant them";
+            let reason = "admin, audit and report apply to the whole registry, so only the document without a name can grant them";
             return Err(InvalidDocument(format!("rules[{number}].may: {reason}")));
         }
         let document = part.name.as_ref().map_or("access".to_owned(), |name| format!("access/{name}"));
@@ -159,11 +166,20 @@ impl AccessRules {
         Self(own.iter().cloned().chain(delegated).collect(), Part::default())
     }
 
+    /// The lowest level of the state at which all nodes know its permissions.
+    pub(super) fn level(&self) -> u32 {
+        if self.0.iter().any(|rule| rule.may == Permission::Report) { level::REPORTERS } else { level::FIRST }
+    }
+
     pub(super) fn references(&self) -> References {
         let mut references = References::default();
         for (number, rule) in self.0.iter().enumerate() {
             references.clients.extend(rule.who.iter().map(|who| (format!("rules[{number}].who"), who.clone())));
-            let patterns = rule.repositories.iter().map(|glob| glob.as_str().to_owned());
+            let patterns = rule
+                .repositories
+                .iter()
+                .filter(|_| rule.may != Permission::Report)
+                .map(|glob| glob.as_str().to_owned());
             references.repositories.extend(patterns.map(|pattern| (format!("rules[{number}].repositories"), pattern)));
         }
         references
@@ -174,7 +190,7 @@ impl AccessRules {
         let covers = |rule: &&Rule| {
             rule.may == Permission::Admin || rule.repositories.iter().any(|glob| glob.is_match(repository.as_str()))
         };
-        self.0.iter().filter(covers).map(|rule| (&rule.who, rule.may))
+        self.0.iter().filter(|rule| rule.may != Permission::Report).filter(covers).map(|rule| (&rule.who, rule.may))
     }
 
     /// Where a rule is and what it says, such as `group:payments, robot:ci may push payments/**`. Long lists are cut.
@@ -215,8 +231,18 @@ impl AccessRules {
 
 impl WrittenRule {
     fn compiled(self, place: String, is_new: bool) -> Result<Rule, String> {
-        let Self { who, may, repositories } = self;
-        for (field, length) in [("who", who.len()), ("repositories", repositories.len())] {
+        let Self { who, may, repositories, clusters } = self;
+        let (list, repositories) = match (may, clusters) {
+            (Permission::Report, Some(clusters)) if repositories.is_empty() && !clusters.is_empty() => {
+                ("clusters", clusters)
+            }
+            (Permission::Report, _) => {
+                return Err("clusters: report needs at least one, such as prod-eu, and no repositories".to_owned());
+            }
+            (_, Some(_)) => return Err("clusters: only report is for clusters; remove this field".to_owned()),
+            (_, None) => ("repositories", repositories),
+        };
+        for (field, length) in [("who", who.len()), (list, repositories.len())] {
             if length > LIST_MAX {
                 return Err(format!("{field}: at most {LIST_MAX} are allowed"));
             }
@@ -241,7 +267,7 @@ impl WrittenRule {
         }
         let compiled = repositories.iter().enumerate().map(|(number, pattern)| {
             patterns::compile(Names::Repositories, pattern, is_new)
-                .map_err(|reason| format!("repositories[{number}]: {reason}"))
+                .map_err(|reason| format!("{list}[{number}]: {reason}"))
         });
         Ok(Rule { place, repositories: compiled.collect::<Result<_, _>>()?, who: who.into_iter().collect(), may })
     }

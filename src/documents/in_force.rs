@@ -7,6 +7,7 @@
 //! | access, user, robot, issuer, signer | It grants nothing |
 //! | revocations | All personal tokens and sessions are refused |
 //! | hook | It sends nothing, and keeps its position |
+//! | cluster | It is still expected, at the default interval |
 //! | policy | It objects to every image in its namespaces |
 //! | retention, settings, block | What depends on it fails with [`DocumentError::Unreadable`] |
 //!
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use super::access::AccessRules;
 use super::account::{Robot, User};
 use super::block::{Block, Blocks};
+use super::cluster::ExpectedCluster;
 use super::delegation::is_retention;
 use super::hook::Hook;
 use super::issuer::Issuer;
@@ -54,6 +56,7 @@ struct Kinds {
     blocks: OfKind<Block>,
     signers: OfKind<Signer>,
     hooks: OfKind<Hook>,
+    clusters: OfKind<ExpectedCluster>,
     default_settings: Arc<Settings>,
     /// The blocks that were read last, with their index.
     indexed_blocks: Mutex<(Versions<Block>, Arc<Blocks>)>,
@@ -196,6 +199,10 @@ impl InForce {
         Ok(stored.iter().filter_map(|stored| Some((stored.name.clone(), stored.versioned().ok()?))).collect())
     }
 
+    pub(crate) fn clusters(&self, registry: &Registry) -> Result<Vec<Versioned<ExpectedCluster>>, StorageError> {
+        self.0.clusters.readable(registry)
+    }
+
     /// `None` if the document is unreadable.
     pub(crate) fn revocations(&self, registry: &Registry) -> Result<Option<Arc<Revocations>>, StorageError> {
         let stored = self.0.revocations.at(registry, NOW)?;
@@ -235,6 +242,7 @@ impl InForce {
             blocks,
             signers,
             hooks,
+            clusters,
             default_settings: _,
             indexed_blocks: _,
             merged_access: _,
@@ -251,6 +259,7 @@ impl InForce {
             blocks.reviews(registry)?,
             signers.reviews(registry)?,
             hooks.reviews(registry)?,
+            clusters.reviews(registry)?,
         ];
         Ok(all.into_iter().flatten().collect())
     }
@@ -335,6 +344,7 @@ kinds! {
     "revocations": Revocations = |text, _| Revocations::parse(text);
     "block": Block = |text, _| Block::parse(text);
     "signer": Signer = |text, _| Signer::parse(text);
+    "cluster": ExpectedCluster = |text, _| ExpectedCluster::parse(text);
     "hook": Hook = |text, _| Hook::parse(text);
 }
 

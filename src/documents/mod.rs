@@ -12,6 +12,7 @@ pub(crate) mod account;
 mod alias;
 pub(crate) mod authorities;
 pub(crate) mod block;
+pub(crate) mod cluster;
 pub(crate) mod delegation;
 pub(crate) mod demand;
 pub(crate) mod exception;
@@ -56,6 +57,7 @@ use crate::values::public_key::PublicKey;
 use access::AccessRules;
 use account::{Robot, User};
 use block::Block;
+use cluster::ExpectedCluster;
 use hook::Hook;
 use issuer::Issuer;
 use policy::Policy;
@@ -96,6 +98,7 @@ enum Kind {
     Signer,
     Revocations,
     Hook,
+    Cluster,
 }
 
 /// The field that all kinds have.
@@ -149,7 +152,7 @@ impl Document {
             yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("missing field `kind`") {
                 true => InvalidDocument(format!(
                     "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer, \
-                 retention, block, signer, revocations or hook"
+                 retention, block, signer, revocations, hook or cluster"
                 )),
                 false => InvalidDocument(reason),
             })?;
@@ -194,6 +197,7 @@ impl Document {
                 references = rules.references();
                 let name;
                 (name, level) = rules.1.describe("access", &mut references);
+                level = level.max(rules.level());
                 (name, None)
             }
             Kind::Retention => {
@@ -231,6 +235,11 @@ impl Document {
                 let hook = Hook::parse(padded).map_err(|invalid| at("hook", &invalid))?;
                 (level, references.repositories) = (level::HOOKS, hook.patterns());
                 (format!("hook/{}", hook.name), None)
+            }
+            Kind::Cluster => {
+                let cluster = ExpectedCluster::parse(padded).map_err(|invalid| at("cluster", &invalid))?;
+                level = level::REPORTERS;
+                (format!("cluster/{}", cluster.name), None)
             }
             Kind::Revocations => {
                 Revocations::parse(padded).map_err(|invalid| at("revocations", &invalid))?;

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
 use super::spelling::MAY_BE_EMPTY;
-use super::{access, account, block, hook, issuer, policy, retention, revocations, settings, signer};
+use super::{access, account, block, cluster, hook, issuer, policy, retention, revocations, settings, signer};
 
 /// The schema of each kind.
 pub(crate) fn kinds() -> Map<String, Value> {
@@ -21,6 +21,7 @@ pub(crate) fn kinds() -> Map<String, Value> {
         kind::<signer::WrittenSigner>("signer"),
         kind::<block::Block>("block"),
         kind::<hook::WrittenHook>("hook"),
+        kind::<cluster::ExpectedCluster>("cluster"),
     ])
 }
 

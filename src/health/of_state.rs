@@ -16,6 +16,7 @@ const EXCEPTIONS_MAX: usize = 10;
 pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = quotas(node)?;
     found.extend(node.hooks.problems()?);
+    found.extend(node.upkeep.reporters().problems()?);
     found.extend(ending_exceptions(node)?);
     found.extend(outdated_roots(node)?);
     for (robot, ends) in

@@ -18,7 +18,8 @@ const STORAGE_NEARLY_FULL: u64 = 90;
 /// The part of a machine's disk that should stay free, in percent. By default, the kubelet evicts pods below 10.
 const SHARED_FREE: u64 = 15;
 
-const DELETE: &str = "delete images: `flotilla repository list --sort size` shows the largest";
+const DELETE: &str = "delete images: `flotilla repository list --sort size` shows the largest, and \
+    `flotilla repository delete --erase NAME` keeps no history of one, even if it is deleted already";
 
 /// The problems of this node's disk. Blocks.
 pub(super) fn of_storage(node: &Node) -> Vec<Problem> {

@@ -342,7 +342,7 @@ impl From<Refusal> for HttpError {
                 let message = format!(
                     "this needs {needed}, but only {left} of the quota for {repositories} ({limit}) are left. Ask an \
                      administrator; untagged images count until `collect_untagged` deletes them, deleted ones until \
-                     their history expires, and unfinished pushes for an hour"
+                     their history expires or `flotilla repository delete --erase` ends it, and unfinished pushes for an hour"
                 );
                 let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message).detail(detail)

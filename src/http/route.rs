@@ -15,6 +15,7 @@ const OPEN: Needed = None;
 const PULL: Needed = Some(Permission::Pull);
 const PUSH: Needed = Some(Permission::Push);
 const MANAGE: Needed = Some(Permission::Manage);
+const REPORT: Needed = Some(Permission::Report);
 const AUDIT: Needed = Some(Permission::Audit);
 const ADMIN: Needed = Some(Permission::Admin);
 
@@ -118,6 +119,11 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/rollback", CaughtUp, &[("POST", MANAGE)]),
         Resource::new("/api/v1/repositories", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/repositories/{repository}", CaughtUp, &[("DELETE", MANAGE)]),
+        Resource::new("/api/v1/deleted-repositories", CaughtUp, &[("GET", OPEN)]).personal(),
+        Resource::new("/api/v1/deleted-repositories/{repository}/restore", CaughtUp, &[("POST", MANAGE)]),
+        Resource::new("/api/v1/undo", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/clusters", CaughtUp, &[("GET", AUDIT)]),
+        Resource::new("/api/v1/clusters/{name}/report", CaughtUp, &[("GET", REPORT), ("PUT", REPORT)]),
         Resource::new("/api/v1/tags/{repository}", CaughtUp, &[("GET", PULL)]),
         // These name their repositories in the body and the query.
         Resource::new("/api/v1/inspection", CaughtUp, &[("GET", PULL)]),

@@ -65,7 +65,7 @@ fn newest_tag(repository: &Repository) -> Result<Option<Tag>, StorageError> {
         let tags = repository.tag_records(after.as_ref(), TAGS_READ)?;
         after = tags.last().map(|(tag, _)| tag.clone()).filter(|_| tags.len() == TAGS_READ);
         for (tag, record) in tags {
-            let position = Some((record.time_ms, record.revision, tag.clone()));
+            let position = Some((record.time_ms, record.pushed_revision(), tag.clone()));
             if position > newest && !repository.images().is_attachment_tag(&tag, &record.digest)? {
                 newest = position;
             }

@@ -98,7 +98,9 @@ impl Inspection {
             None => Fact::new("Blocked", "no", "", Assurance::Known),
         });
         facts.extend(match (self.used_by.as_deref(), &self.use_unknown) {
-            (Some([]), _) => Some(Fact::new("Runs", "nowhere in this Kubernetes cluster", "", Assurance::Known)),
+            (Some([]), _) => {
+                Some(Fact::new("Runs", "in no Kubernetes cluster that this registry knows", "", Assurance::Known))
+            }
             (Some(all @ [first, others @ ..]), _) => {
                 let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
                 Some(Fact::new("Runs", all.join(", "), format!("runs: {first}{more}"), Assurance::Known))

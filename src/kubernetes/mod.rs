@@ -10,6 +10,7 @@ mod objects;
 mod outages;
 mod pods;
 mod recent;
+mod report;
 mod running_images;
 mod stateful_set;
 pub(crate) mod survey;
@@ -46,7 +47,7 @@ pub(crate) use failover::{Failover, Obstacles};
 pub(crate) use installation::Installation;
 pub(crate) use recent::Age;
 use recent::Recent;
-use workloads::Workloads;
+pub(crate) use workloads::Workloads;
 
 /// The API group of the resource `repositories` in roles.
 const GROUP: &str = "flotilla";

@@ -33,18 +33,22 @@ pub(crate) struct Survey {
     pub(crate) not_set_up: u64,
     pub(crate) webhook: WebhookReach,
     /// `NAMESPACE/NAME` of the DaemonSet of `node-setup`.
-    node_setup: Option<String>,
+    pub(super) node_setup: Option<String>,
 }
 
 /// What uses an image.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Usage {
+    /// The name of the cluster, if this comes from a report. Its pods and workloads are not known then.
+    pub(crate) cluster: Option<String>,
     /// The number of pods in each namespace that names it.
     pub(crate) pods: BTreeMap<String, u64>,
     /// Such as `Deployment shop/api`.
     pub(crate) workloads: BTreeSet<String>,
     /// The manifests that its pods run.
     pub(crate) digests: BTreeSet<Digest>,
+    /// The same for each namespace.
+    pub(super) places: BTreeMap<String, BTreeSet<Digest>>,
     /// Those among them that a machine got for the tag, because the pod names no digest.
     pub(crate) resolved: BTreeSet<Digest>,
     /// The owners of its pods that are not part of Kubernetes, such as `Cluster shop/db`.
@@ -58,6 +62,27 @@ impl Usage {
     pub(crate) fn pod_names(&self, is_wanted: impl Fn(Option<Digest>) -> bool) -> Vec<String> {
         let wanted = self.by_digest.iter().filter(|(digest, _)| is_wanted(**digest));
         wanted.flat_map(|(_, (_, names))| names.clone()).collect()
+    }
+
+    /// Where another cluster runs the wanted manifests, as `namespace shop in cluster prod-eu`. `None` stands for a workload without pods.
+    pub(crate) fn reported_places(&self, is_wanted: impl Fn(&str, Option<Digest>) -> bool) -> Vec<String> {
+        let Some(cluster) = &self.cluster else { return Vec::new() };
+        let has_wanted = |namespace: &&String| match self.places.get(*namespace) {
+            Some(digests) => digests.iter().any(|digest| is_wanted(namespace, Some(*digest))),
+            None => is_wanted(namespace, None),
+        };
+        self.pods
+            .keys()
+            .filter(has_wanted)
+            .map(|namespace| format!("namespace {namespace} in cluster {cluster}"))
+            .collect()
+    }
+
+    pub(super) fn add_digests(&mut self, namespace: &str, digests: impl IntoIterator<Item = Digest>) {
+        for digest in digests {
+            self.digests.insert(digest);
+            self.places.entry(namespace.to_owned()).or_default().insert(digest);
+        }
     }
 
     /// How many pods run a manifest.
@@ -191,7 +216,7 @@ impl Survey {
                 _ => (text, None),
             };
             let usage = self.images.entry(name.to_owned()).or_default();
-            usage.digests.extend(running.into_iter().chain(pinned));
+            usage.add_digests(namespace, running.into_iter().chain(pinned));
             usage.resolved.extend(running.filter(|_| !text.contains('@')));
             usage.pods.entry(namespace.to_owned()).or_default();
             if kind != "Pod" {
@@ -209,7 +234,7 @@ impl Survey {
             };
             let (usage, running) =
                 (self.debuggers.entry(text.to_owned()).or_default(), digest_of(object, &container["name"]));
-            usage.digests.extend(running);
+            usage.add_digests(namespace, running);
             usage.resolved.extend(running.filter(|_| !text.contains('@')));
             usage.add_pod(object, running);
         }

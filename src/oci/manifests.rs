@@ -7,7 +7,9 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
-use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag, level};
+use flotilla_raft::{
+    Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag, UndoAction, UndoStep, level,
+};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -219,12 +221,25 @@ pub(crate) async fn restore(oci: &Oci, repository: &Repository, digest: &Digest)
     if repository.manifest(digest)?.is_some() {
         return Ok(());
     }
+    if repository.deletion()?.is_some() && repository.former_manifest(digest)?.is_none() {
+        let message = format!("{repository} was deleted: run `flotilla repository restore {repository}` first");
+        return Err(HttpError::not_found(Code::ManifestUnknown, message));
+    }
     let (read, image) = (repository.clone(), *digest);
     let deleted = blocking_http(move || read.images().deleted_parts(image)).await?;
     if deleted.is_empty() && repository.manifest(digest)?.is_none() {
         return Err(unknown(oci, digest));
     }
     for (digest, record) in deleted {
+        // Only this brings back blobs that were deleted as well.
+        if oci.consensus.level() >= level::UNDO {
+            let step = UndoStep { repository: repository.name().clone(), action: UndoAction::Revive(digest) };
+            let answer = oci.consensus.propose(Uuid::new_v4(), Command::Undo(vec![step])).await?;
+            oci.consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
+            if repository.manifest(&digest)?.is_some() {
+                continue;
+            }
+        }
         let bytes = bytes(oci, &digest, &record).await?;
         store(oci, repository.name(), None, digest, Some(record.media_type), bytes, Origin::Registry).await?;
     }

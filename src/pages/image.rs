@@ -183,7 +183,7 @@ pub(super) async fn show(
     drop(platforms);
     let (tag, digest, listing) = (reference.parse::<Tag>().ok(), image.digest, trust::listing(request));
     let (read, wanted, asked) = (repository.clone(), reference.to_owned(), listing.clone());
-    let users = node.running.users(&view, true).await;
+    let users = node.running.users(&view, repository.name(), true).await;
     let examined = node.inspector.examine(&view, PATIENCE, move |examiner| {
         let mut inspection = examiner.inspect(&read, (tag.as_ref(), digest), Wanted::Newest, &asked)?;
         users.add_to(&mut inspection, &read.images().versions_in_pods(digest)?);

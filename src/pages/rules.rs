@@ -86,7 +86,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
             input #who name="who" value=(who.unwrap_or_default()) placeholder="user:alice" required size="18";
             label for="may" { "may" }
             select #may name="may" {
-                @for name in ["pull", "push", "manage", "audit", "admin"] { option selected[name == may] { (name) } }
+                @for name in ["pull", "push", "manage", "report", "audit", "admin"] { option selected[name == may] { (name) } }
             }
             input name="repository" value=(repository.unwrap_or_default()) placeholder="team/app" aria-label="Repository" size="18";
             button { "Check" }

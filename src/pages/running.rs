@@ -20,10 +20,15 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         let content = html! { h1 { "Running" } (form(&text)) (exposure(&node, &View::of(&request)?, &text).await) };
         return Ok(Page { title: "Running", client: &client, freshness, live: Live::No }.show(&content));
     }
+    let (clusters, only) = (node.upkeep.reporters().all().await?, query(&request, "cluster"));
     let content = html! {
-        h1 { "Running" }
-        @if node.running.is_connected() { (form("")) }
-        @match node.running.images(&[]).await {
+        h1 { "Running" @if let Some(name) = &only { " in " bdi { (name) } } }
+        @if node.running.is_connected() || !clusters.is_empty() { (form("")) }
+        @if !clusters.is_empty() { p {
+            "Clusters: " a href="/ui/running" { "all" }
+            @for one in &clusters { ", " a href={ "/ui/running?cluster=" (one.name.name()) } { (one.name.name()) } @if one.is_silent { " (silent)" } }
+        } }
+        @match node.running.images(&[], only.as_deref()).await {
             Err(error) => p.notice { (capitalized(&error.message())) "." },
             Ok(found) => {
                 p.verdict.(if found.would_start == found.images.len() && found.blocked_pods == 0 { "good" } else { "warning" }) { (found.summary()) }
@@ -62,7 +67,7 @@ async fn exposure(node: &Node, view: &View, text: &str) -> Markup {
         Ok(question) => question,
         Err(reason) => return html! { p.notice { (capitalized(&reason)) "." } },
     };
-    let found = match node.running.exposure(&node.inspector, view, question.clone()).await {
+    let found = match node.running.exposure(&node.inspector, view, question.clone(), None).await {
         Ok(found) => found,
         Err(error) => return html! { p.notice { (capitalized(&error.message())) "." } },
     };

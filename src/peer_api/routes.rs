@@ -52,6 +52,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/audit", get().to(audit))
         .route("/peer/v1/health", get().to(own_health))
         .route("/peer/v1/settings", get().to(settings))
+        .route("/peer/v1/reporters", get().to(reporters))
         .route("/peer/v1/report", get().to(report));
 }
 
@@ -86,6 +87,10 @@ async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {
 
 async fn report(node: Data<Node>) -> impl Responder {
     api::report::own(&node).await.map(Json)
+}
+
+async fn reporters(node: Data<Node>) -> impl Responder {
+    Json(node.upkeep.reporters().heard())
 }
 
 async fn settings(node: Data<Node>) -> impl Responder {

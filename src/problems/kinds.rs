@@ -98,6 +98,8 @@ kinds! {
     PodsUnchecked = "pods_unchecked",
     /// A node may not list pods or workloads, so retention and eviction may delete images that run.
     RunningImagesUnprotected = "running_images_unprotected",
+    /// Another Kubernetes cluster does not report what it runs, so retention is paused.
+    ClusterSilent = "cluster_silent",
     /// A node cannot take the pod of a dead node out of the Services.
     FailoverSlow = "failover_slow",
     /// A node does not answer the others, but its kubelet keeps its pod in the Services.

@@ -1,16 +1,18 @@
 //! Joins what runs with what is known about it: where an image runs, and which images have a vulnerability or a package.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Registry, RepositoryName, WholeState as _};
+use flotilla_raft::{Registry, ReportedImage, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
+use super::clusters::Surveyed;
 use super::report::used_by;
-use super::{REPORT_WITHIN, Running, unknown, within};
+use super::{LISTED_MAX, REPORT_WITHIN, Running, unknown, within};
 use crate::documents::access::Permission;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
@@ -48,6 +50,9 @@ pub(crate) struct Exposure {
     pub(crate) total: u64,
     /// The time of the oldest report by which an image is unaffected, in RFC 3339 format.
     pub(crate) oldest_report: Option<String>,
+    /// The clusters that were not searched, or do not report.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// An image that runs, or that a workload names.
@@ -67,53 +72,88 @@ pub(crate) struct ExposedImage {
     pub(crate) gap: Option<String>,
 }
 
-/// What uses each manifest, or why that is not known. Empty for clients that may not know.
+/// What uses each manifest. Empty for clients that may not know.
 #[derive(Debug, Default)]
-pub(crate) struct ImageUsers(Option<Result<HashMap<Digest, Vec<String>>, String>>);
+pub(crate) struct ImageUsers {
+    /// `None` if no cluster could be asked.
+    users: Option<HashMap<Digest, Vec<String>>>,
+    /// Why there may be more.
+    pub(crate) failure: Option<String>,
+}
 
 impl ImageUsers {
-    /// Adds what uses any of the manifests of an image to its inspection.
+    /// What uses any of the manifests of an image.
+    pub(crate) fn of(&self, manifests: &[Digest]) -> Vec<String> {
+        let mut all = Vec::new();
+        for user in manifests.iter().filter_map(|digest| self.users.as_ref()?.get(digest)).flatten() {
+            all.extend((all.len() < USERS_MAX && !all.contains(user)).then(|| user.clone()));
+        }
+        all
+    }
+
+    /// Adds that to its inspection.
     pub(crate) fn add_to(&self, inspection: &mut Inspection, manifests: &[Digest]) {
-        match &self.0 {
-            Some(Ok(users)) => {
-                let mut all = Vec::new();
-                for user in manifests.iter().filter_map(|digest| users.get(digest)).flatten() {
-                    all.extend((all.len() < USERS_MAX && !all.contains(user)).then(|| user.clone()));
-                }
-                inspection.used_by = Some(all);
-            }
-            Some(Err(reason)) => inspection.use_unknown = Some(reason.clone()),
-            None => {}
+        let users = self.of(manifests);
+        if users.is_empty() && self.failure.is_some() {
+            inspection.use_unknown.clone_from(&self.failure);
+        } else {
+            inspection.used_by = self.users.as_ref().map(|_| users);
         }
     }
 }
 
 impl Running {
-    /// What uses each manifest, under any name, if the client may audit and there is a Kubernetes cluster.
-    pub(crate) async fn users(&self, view: &View, is_urgent: bool) -> ImageUsers {
-        let Some(kubernetes) = self.kubernetes.as_ref().filter(|_| view.client().may(Permission::Audit, None)) else {
-            return ImageUsers(None);
-        };
-        let (limit, age) = if is_urgent { (PAGE_WITHIN, Age::Recent) } else { (5 * PAGE_WITHIN, Age::NewIfCheap) };
-        let found = async {
-            let (workloads, rules) =
-                (within(limit, kubernetes.workloads(age)).await?, self.admission.image_rules().await?);
-            let registry = self.consensus.registry().clone();
-            blocking_http(move || {
-                let mut users = HashMap::<Digest, Vec<String>>::new();
-                for (_, one) in in_use(workloads.survey().map_err(unknown)?, &registry, &rules)? {
-                    one.digest
-                        .into_iter()
-                        .for_each(|digest| users.entry(digest).or_default().extend(one.used_by.clone()));
-                }
-                Ok::<_, HttpError>(users)
-            })
-            .await
-        };
-        ImageUsers(Some(found.await.map_err(|error| error.message())))
+    /// What uses the manifests of a repository, if the client may audit. In other clusters, only names that end like its own count,
+    /// because all reports together are too large to look up for each page.
+    pub(crate) async fn users(&self, view: &View, repository: &RepositoryName, is_urgent: bool) -> ImageUsers {
+        let end = repository.as_str().rsplit('/').next().unwrap_or_default().to_owned();
+        self.users_among(view, is_urgent, move |entry| entry.image.contains(&end)).await
     }
 
-    /// Asks the reports of all images that run.
+    /// What uses these manifests, under any name, if the client may audit.
+    pub(crate) async fn users_of(&self, view: &View, digests: BTreeSet<Digest>) -> ImageUsers {
+        let digests = Arc::new(digests);
+        self.users_among(view, false, move |entry| entry.digest.is_none_or(|digest| digests.contains(&digest))).await
+    }
+
+    async fn users_among(
+        &self,
+        view: &View,
+        is_urgent: bool,
+        is_wanted: impl Fn(&ReportedImage) -> bool + Clone + Send + 'static,
+    ) -> ImageUsers {
+        let mut found = ImageUsers::default();
+        if !view.client().may(Permission::Audit, None) {
+            return found;
+        }
+        let (limit, age) = if is_urgent { (PAGE_WITHIN, Age::Recent) } else { (5 * PAGE_WITHIN, Age::NewIfCheap) };
+        for cluster in self.clusters(None).await.unwrap_or_default() {
+            let images = async {
+                let (registry, rules) = (self.consensus.registry().clone(), self.admission.image_rules().await?);
+                let images = move |survey: &Survey| Ok::<_, HttpError>(in_use(survey, &registry, &rules)?);
+                if let Surveyed::Reporting(reporter) = &cluster {
+                    let survey = self.report_of(reporter, is_wanted.clone()).await?;
+                    return blocking_http(move || images(&survey)).await;
+                }
+                let workloads = within(limit, self.kubernetes()?.workloads(age)).await?;
+                blocking_http(move || images(workloads.survey().map_err(unknown)?)).await
+            };
+            match images.await {
+                Ok(images) => {
+                    let users = found.users.get_or_insert_default();
+                    for (digest, used_by) in images.into_iter().filter_map(|(_, one)| Some((one.digest?, one.used_by)))
+                    {
+                        users.entry(digest).or_default().extend(used_by);
+                    }
+                    found.failure = found.failure.or(cluster.silence());
+                }
+                Err(error) => found.failure = Some(error.message()),
+            }
+        }
+        found
+    }
+
+    /// Asks the reports of all images that run, or `only` of those in one cluster.
     ///
     /// # Errors
     /// Those of [`Running::survey`].
@@ -122,12 +162,39 @@ impl Running {
         inspector: &Inspector,
         view: &View,
         question: Question,
+        only: Option<&str>,
     ) -> Result<Exposure, HttpError> {
-        let deadline = Instant::now() + SEARCH_WITHIN;
-        let (survey, machines) = futures::try_join!(self.survey_within(REPORT_WITHIN), self.platforms())?;
+        let (mut exposure, deadline) = (Exposure::default(), Instant::now() + SEARCH_WITHIN);
+        for cluster in self.clusters(only).await? {
+            let is_full = exposure.affected.len() + exposure.unknown.len() + exposure.unverified.len() >= LISTED_MAX;
+            if let Surveyed::Reporting(reporter) = &cluster
+                && (is_full || Instant::now() >= deadline)
+            {
+                exposure
+                    .warnings
+                    .push(format!("the cluster {0} was not searched: add --cluster {0}", reporter.name.name()));
+                continue;
+            }
+            exposure.warnings.extend(cluster.silence());
+            self.add_exposure(&mut exposure, &cluster, inspector, view, &question, deadline).await?;
+        }
+        Ok(exposure)
+    }
+
+    async fn add_exposure(
+        &self,
+        exposure: &mut Exposure,
+        cluster: &Surveyed,
+        inspector: &Inspector,
+        view: &View,
+        question: &Question,
+        deadline: Instant,
+    ) -> Result<(), HttpError> {
+        let (survey, machines) =
+            futures::try_join!(self.survey_of(cluster, REPORT_WITHIN), self.platforms_of(cluster))?;
         let (registry, rules) = (view.everything()?, self.admission.image_rules().await?);
         let mut images = blocking_http(move || in_use(&survey, &registry, &rules)).await?.into_iter();
-        let (mut exposure, mut oldest_ms) = (Exposure { total: images.len() as u64, ..Exposure::default() }, None);
+        exposure.total += images.len() as u64;
         while images.len() > 0 {
             let (some, question, machines) =
                 (Vec::from_iter(images.by_ref().take(ONE_TURN)), question.clone(), machines.clone());
@@ -151,12 +218,13 @@ impl Running {
                 } else if image.gap.is_some() {
                     exposure.unknown.push(image);
                 } else {
-                    oldest_ms = oldest_ms.into_iter().chain(answer.reported_ms).min();
+                    exposure.oldest_report =
+                        exposure.oldest_report.take().into_iter().chain(answer.reported_ms.map(rfc3339)).min();
                     exposure.unverified.extend(answer.is_unverified.then_some(image));
                 }
             }
         }
-        Ok(Exposure { oldest_report: oldest_ms.map(rfc3339), ..exposure })
+        Ok(())
     }
 }
 
@@ -177,7 +245,9 @@ fn in_use(
         let waiting =
             usage.pods.values().sum::<u64>().saturating_sub(usage.digests.iter().map(|it| usage.pods_with(*it)).sum());
         let mut digests = BTreeSet::from_iter(usage.digests.iter().copied().map(Some));
-        if digests.is_empty() || (named.is_some() && (waiting > 0 || !usage.workloads.is_empty())) {
+        if digests.is_empty()
+            || (named.is_some() && (waiting > 0 || !usage.workloads.is_empty() || usage.cluster.is_some()))
+        {
             digests.insert(named);
         }
         for digest in &digests {
@@ -193,6 +263,11 @@ fn in_use(
 
 /// The users of one of several manifests that go by the same name.
 fn some_users(usage: &Usage, digest: Option<Digest>, pods: u64) -> Vec<String> {
+    if usage.cluster.is_some() {
+        let places = usage.reported_places(|_, runs| runs == digest);
+        let later = || used_by(usage, None).iter().map(|place| format!("new pods of {place}")).collect();
+        return if places.is_empty() { later() } else { places.into_iter().take(USERS_MAX).collect() };
+    }
     let names = usage.pod_names(|runs| runs == digest);
     if names.is_empty() {
         let workloads = usage.workloads.iter().take(USERS_MAX).map(|name| format!("new pods of {name}"));
@@ -228,6 +303,7 @@ impl Exposure {
         lines.extend(oldest.map(|time| {
             format!("The oldest scan that does not list it is from {time:.10}, and misses what was published later.")
         }));
+        lines.extend(self.warnings.iter().map(|warning| format!("Note that {warning}.")));
         lines
     }
 }

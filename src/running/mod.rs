@@ -1,6 +1,7 @@
 //! What runs in Kubernetes, and whether it could start again: joins the images of pods and workloads with the contents of the
 //! repositories and the decisions of admission.
 
+mod clusters;
 mod exposure;
 mod report;
 mod stored;
@@ -30,7 +31,9 @@ use crate::kubernetes::{Age, Kubernetes};
 use crate::oci::Oci;
 use crate::oci::extract::Reference;
 use crate::problems::Problem;
+use crate::reporters::Reporters;
 use crate::upstream::Fetcher;
+use clusters::Surveyed;
 pub(crate) use exposure::{ExposedImage, Exposure};
 pub(crate) use report::{RunningImage, RunningImages, StoppedImage, used_by};
 
@@ -42,6 +45,9 @@ const REPORT_WITHIN: Duration = Duration::from_secs(50);
 
 /// The same for a block or a new policy, which may be urgent, and can do without the lists.
 const PREVIEW_WITHIN: Duration = Duration::from_secs(10);
+
+/// Once a list has this many images, no further cluster is added to it.
+const LISTED_MAX: usize = 20_000;
 
 /// How many images would start and how many would not, and how many pods run blocked ones.
 type Counts = ([usize; 2], u64);
@@ -57,6 +63,7 @@ pub(crate) struct Running {
     fetcher: Fetcher,
     admission: Arc<Admission>,
     kubernetes: Option<Kubernetes>,
+    reporters: Reporters,
     /// The last count.
     counted: Arc<Mutex<Option<Counts>>>,
     /// What was wrong at that time.
@@ -70,6 +77,7 @@ impl Running {
         fetcher: Fetcher,
         admission: Arc<Admission>,
         kubernetes: Option<Kubernetes>,
+        reporters: Reporters,
     ) -> Self {
         let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
         Self {
@@ -80,6 +88,7 @@ impl Running {
             fetcher,
             admission,
             kubernetes,
+            reporters,
             counted: Arc::default(),
             problems: Arc::default(),
         }
@@ -88,21 +97,23 @@ impl Running {
     /// Keeps the metric and the problems up to date. Only the chart is sure to have granted the permissions, so without it this
     /// waits for a policy that needs watching.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        if self.is_connected() {
-            tasks.every("running images", COUNT_EVERY, self, |this| async move {
-                let needs_watching = |policy: &Policy| limits_age(policy) || policy.exceptions().next().is_some();
-                let is_wanted = this.leads()
-                    && (this.config.kubernetes_release.is_some()
-                        || this.admission.policies().await.is_ok_and(|all| all.iter().any(needs_watching)));
-                if !is_wanted {
-                    this.problems.lock().clear();
-                    return Ok(());
-                }
-                // Unlike a request, this can wait for a walk however long it takes.
-                this.kubernetes()?.workloads(Age::Recent).await.map_err(unknown)?;
-                this.images(&[]).await.map(drop)
-            });
-        }
+        tasks.every("running images", COUNT_EVERY, self, |this| async move {
+            let needs_watching = |policy: &Policy| limits_age(policy) || policy.exceptions().next().is_some();
+            let is_wanted = this.leads()
+                && this.clusters(None).await.is_ok()
+                && (this.config.kubernetes_release.is_some()
+                    || !this.is_connected()
+                    || this.admission.policies().await.is_ok_and(|all| all.iter().any(needs_watching)));
+            if !is_wanted {
+                this.problems.lock().clear();
+                return Ok(());
+            }
+            // Unlike a request, this can wait for a walk however long it takes.
+            if let Some(kubernetes) = &this.kubernetes {
+                kubernetes.workloads(Age::Recent).await.map_err(unknown)?;
+            }
+            this.images(&[], None).await.map(drop)
+        });
     }
 
     /// Adds the metric. Only the leader has values, so that a sum over all nodes is right.
@@ -137,7 +148,7 @@ impl Running {
         let message = if self.config.kubeconfig.is_some() {
             "this node cannot use its `kubeconfig`: its log says why; correct the file, and restart the node"
         } else {
-            "this node does not know a Kubernetes cluster: install it with the chart, or set `kubeconfig`"
+            "this node does not know a Kubernetes cluster: install it with the chart, set `kubeconfig`, or add a reporter"
         };
         self.kubernetes.as_ref().ok_or_else(|| HttpError::not_found(Code::Unsupported, message))
     }
@@ -154,28 +165,63 @@ impl Running {
         within(limit, self.kubernetes()?.workloads(Age::NewIfCheap)).await?.survey().cloned().map_err(unknown)
     }
 
-    /// The platforms of the machines. A cluster that has none at the moment most likely gets those of this node.
-    async fn platforms(&self) -> Result<Vec<Platform>, HttpError> {
-        let own = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
-        let found = within(REPORT_WITHIN, self.kubernetes()?.platforms()).await?;
-        let names = if found.is_empty() { vec![own.to_owned()] } else { found };
-        Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
-    }
-
-    /// Lists the images. Machines pull those of the `mirrored` registries from here, besides those that the chart has set up.
+    /// Lists the images of all clusters, or `only` of one that reports. Machines pull those of the `mirrored` registries from here,
+    /// besides those that the chart has set up.
     ///
     /// # Errors
     /// Those of [`Running::survey`], or no decision is possible.
-    pub(crate) async fn images(&self, mirrored: &[String]) -> Result<RunningImages, HttpError> {
-        let (mut survey, platforms) = futures::try_join!(self.survey_within(REPORT_WITHIN), self.platforms())?;
-        survey.mirrored.extend(mirrored.iter().cloned());
-        let (placed, rules) = (placed(&survey), self.admission.image_rules().await?);
-        let revision = self.consensus.applied_index();
+    pub(crate) async fn images(&self, mirrored: &[String], only: Option<&str>) -> Result<RunningImages, HttpError> {
+        let mut report = RunningImages { revision: self.consensus.applied_index(), ..RunningImages::default() };
+        let (mut left_out, mut has_webhooks) = (Vec::new(), false);
+        for cluster in self.clusters(only).await? {
+            if let Surveyed::Reporting(reporter) = &cluster
+                && report.images.len() >= LISTED_MAX
+            {
+                left_out.push(reporter.name.name().to_owned());
+                continue;
+            }
+            let (mut survey, platforms) =
+                futures::try_join!(self.survey_of(&cluster, REPORT_WITHIN), self.platforms_of(&cluster))?;
+            survey.mirrored.extend(mirrored.iter().cloned());
+            has_webhooks |= survey.webhook != WebhookReach::None;
+            report.warnings.extend(cluster.silence());
+            self.add_images(&mut report, &survey, &platforms).await?;
+        }
+        if !left_out.is_empty() {
+            report.warnings.push(format!(
+                "the list is full, so it leaves out {}: use `flotilla running --cluster NAME`",
+                left_out.join(", ")
+            ));
+        }
+        if only.is_some() {
+            return Ok(report);
+        }
+        let used = BTreeSet::from_iter(report.images.iter().flat_map(|image| &image.exceptions));
+        for policy in self.admission.policies().await?.iter().filter(|_| has_webhooks && left_out.is_empty()) {
+            let lasting = policy.exceptions().filter(|(_, exception)| !exception.has_ended(self.consensus.now_ms()));
+            let names = lasting.map(|(rule, exception)| policy.name_of(rule, exception));
+            report.unused_exceptions.extend(names.filter(|name| !used.contains(name)));
+        }
+        *self.problems.lock() = report.problems();
+        if mirrored.is_empty() {
+            *self.counted.lock() =
+                Some(([report.would_start, report.images.len() - report.would_start], report.blocked_pods));
+        }
+        Ok(report)
+    }
+
+    async fn add_images(
+        &self,
+        report: &mut RunningImages,
+        survey: &Survey,
+        platforms: &[Platform],
+    ) -> Result<(), HttpError> {
+        let (placed, rules) = (placed(survey), self.admission.image_rules().await?);
         let verdicts = self.admission.verdicts(placed.clone(), Assumption::Offline).await?;
         let policies = self.admission.policies().await?;
-        let (mut images, mut blocked_pods) = (Vec::with_capacity(survey.images.len()), 0);
+        let mut images = Vec::with_capacity(survey.images.len());
         for (text, usage) in &survey.images {
-            let supply = self.supply(text, &rules, &survey.mirrored, &platforms).await?;
+            let supply = self.supply(text, &rules, &survey.mirrored, platforms).await?;
             let first = placed.partition_point(|(_, image)| image < text);
             let own = placed[first..].iter().zip(&verdicts[first..]).take_while(|((_, image), _)| image == text);
             let mut exceptions = BTreeSet::from_iter(own.clone().flat_map(|(_, verdict)| verdict.exceptions.clone()));
@@ -187,7 +233,7 @@ impl Running {
                 .clone()
                 .find_map(|((namespace, _), verdict)| Some(format!("{} (in {namespace})", verdict.refusal.as_ref()?)));
             let (count, names) = self.blocked_pods(usage, supply.repository.clone()).await?;
-            blocked_pods += count;
+            report.blocked_pods += count;
             images.push(RunningImage {
                 blocked_pods: names,
                 exceptions,
@@ -195,14 +241,7 @@ impl Running {
                 ..RunningImage::new(text, usage, supply, refusal)
             });
         }
-        let platforms = platforms.iter().map(ToString::to_string).collect();
-        let mut report = RunningImages { blocked_pods, ..RunningImages::new(revision, platforms, images, &survey) };
-        let used = BTreeSet::from_iter(verdicts.iter().flat_map(|verdict| &verdict.exceptions));
-        for policy in policies.iter().filter(|_| survey.webhook != WebhookReach::None) {
-            let lasting = policy.exceptions().filter(|(_, exception)| !exception.has_ended(self.consensus.now_ms()));
-            let names = lasting.map(|(rule, exception)| policy.name_of(rule, exception));
-            report.unused_exceptions.extend(names.filter(|name| !used.contains(name)));
-        }
+        report.add(platforms, images, survey);
         for (text, usage) in &survey.debuggers {
             let image = ImageReference::parse(text).ok();
             let repository = image.and_then(|image| rules.repository_of(&image.registry, &image.repository));
@@ -211,12 +250,7 @@ impl Running {
             let warning = format!("the blocked image {text} runs in an ephemeral container of {}", names.join(", "));
             report.warnings.extend((count > 0).then_some(warning));
         }
-        *self.problems.lock() = report.problems();
-        if mirrored.is_empty() {
-            *self.counted.lock() =
-                Some(([report.would_start, report.images.len() - report.would_start], report.blocked_pods));
-        }
-        Ok(report)
+        Ok(())
     }
 
     /// The images that are admitted now, but would not be if these documents were applied and deleted.
@@ -228,8 +262,23 @@ impl Running {
         applied: Vec<Document>,
         deleted: Vec<DocumentName>,
     ) -> Result<Vec<StoppedImage>, HttpError> {
-        let survey = self.survey().await?;
-        let placed = placed(&survey);
+        let mut stopped = Vec::new();
+        for cluster in self.clusters(None).await? {
+            if stopped.len() < LISTED_MAX {
+                let survey = self.survey_of(&cluster, PREVIEW_WITHIN).await?;
+                stopped.extend(self.stopped_in(&survey, applied.clone(), deleted.clone()).await?);
+            }
+        }
+        Ok(stopped)
+    }
+
+    async fn stopped_in(
+        &self,
+        survey: &Survey,
+        applied: Vec<Document>,
+        deleted: Vec<DocumentName>,
+    ) -> Result<Vec<StoppedImage>, HttpError> {
+        let placed = placed(survey);
         // This one first: it fetches what the documents need, and both should see the same tags.
         let after = self.admission.verdicts(placed.clone(), Assumption::Changed { applied, deleted }).await?;
         let unchanged = Assumption::Changed { applied: Vec::new(), deleted: Vec::new() };
@@ -251,7 +300,12 @@ impl Running {
     /// # Errors
     /// The first of the upstream.
     pub(crate) async fn store(&self, image: &ImageReference, digests: &BTreeSet<Digest>) -> Result<(), HttpError> {
-        let (rules, platforms) = (self.admission.image_rules().await?, self.platforms().await?);
+        let (rules, mut platforms) = (self.admission.image_rules().await?, Vec::new());
+        for cluster in self.clusters(None).await? {
+            platforms.extend(self.platforms_of(&cluster).await?);
+        }
+        platforms.sort_by_cached_key(Platform::to_string);
+        platforms.dedup();
         let Some(repository) = rules.repository_of(&image.registry, &image.repository) else { return Ok(()) };
         let mut result = Ok(());
         for reference in digests.iter().copied().map(Reference::Digest).chain(Reference::of(image)) {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::stored::ImageSupply;
+use crate::image::Platform;
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 use crate::problems::{Problem, ProblemKind};
 
@@ -17,7 +18,7 @@ const USERS_MAX: usize = 10;
 const UNUSED_MAX: usize = 10;
 
 /// The images of all pods and workloads.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RunningImages {
     /// The revision of the data.
     pub(crate) revision: u64,
@@ -27,7 +28,7 @@ pub(crate) struct RunningImages {
     pub(crate) images: Vec<RunningImage>,
     /// How many of them would start if every other registry were down.
     pub(crate) would_start: usize,
-    /// How many pods run a blocked manifest, also in an ephemeral container.
+    /// How many pods run a blocked manifest, also in an ephemeral container. In other clusters, each namespace counts as one.
     #[serde(default)]
     pub(crate) blocked_pods: u64,
     /// What limits these answers.
@@ -42,6 +43,9 @@ pub(crate) struct RunningImages {
 pub(crate) struct RunningImage {
     /// Its name, as workloads write it.
     pub(crate) image: String,
+    /// The cluster that has reported it; null for the one that this registry is connected to.
+    pub(crate) cluster: Option<String>,
+    /// 0 in other clusters, which do not report their pods.
     pub(crate) pods: u64,
     /// Its workloads, and its pods in each namespace.
     pub(crate) used_by: Vec<String>,
@@ -106,9 +110,15 @@ impl RunningImages {
         expiring.into_iter().chain(unused).collect()
     }
 
-    pub(super) fn new(revision: u64, platforms: Vec<String>, mut images: Vec<RunningImage>, survey: &Survey) -> Self {
-        images.sort_by_key(|image| (image.blocked_pods.is_empty(), image.would_start));
-        let mut warnings = Vec::new();
+    /// Adds the images of a cluster.
+    pub(super) fn add(&mut self, platforms: &[Platform], images: Vec<RunningImage>, survey: &Survey) {
+        self.would_start += images.iter().filter(|image| image.would_start).count();
+        self.images.extend(images);
+        self.images.sort_by_key(|image| (image.blocked_pods.is_empty(), image.would_start));
+        self.platforms.extend(platforms.iter().map(ToString::to_string));
+        self.platforms.sort();
+        self.platforms.dedup();
+        let warnings = &mut self.warnings;
         if survey.not_set_up > 0 {
             warnings.push(format!(
                 "node-setup is not ready on {} of the machines, so they may not pull from here: `kubectl describe \
@@ -119,8 +129,6 @@ impl RunningImages {
         if survey.webhook == WebhookReach::None {
             warnings.push("the webhooks are not installed, so policies refuse nothing".to_owned());
         }
-        let would_start = images.iter().filter(|image| image.would_start).count();
-        Self { revision, platforms, images, would_start, blocked_pods: 0, warnings, unused_exceptions: Vec::new() }
     }
 
     /// The one sentence to read before maintenance.
@@ -139,6 +147,7 @@ impl RunningImage {
     pub(super) fn new(text: &str, usage: &Usage, supply: ImageSupply, refusal: Option<String>) -> Self {
         Self {
             image: text.to_owned(),
+            cluster: usage.cluster.clone(),
             pods: usage.pods.values().sum(),
             used_by: used_by(usage, None),
             digests: usage.digests.clone(),
@@ -197,7 +206,8 @@ pub(crate) fn used_by(usage: &Usage, namespace: Option<&str>) -> Vec<String> {
         usage.workloads.iter().filter(|name| namespace.is_none_or(|wanted| name.contains(&format!(" {wanted}/"))));
     let pods = usage.pods.iter().filter(|(name, count)| **count > 0 && namespace.is_none_or(|wanted| wanted == *name));
     let pods = pods.map(|(name, count)| format!("{count} {} in {name}", if *count == 1 { "pod" } else { "pods" }));
-    let mut all: Vec<_> = workloads.cloned().chain(pods).collect();
+    let reported = usage.reported_places(|name, _| namespace.is_none_or(|wanted| wanted == name));
+    let mut all: Vec<_> = workloads.cloned().chain(pods).chain(reported).collect();
     if all.len() > USERS_MAX {
         let more = all.split_off(USERS_MAX - 1).len();
         all.push(format!("{more} more"));

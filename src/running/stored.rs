@@ -146,6 +146,10 @@ impl Running {
             Ok::<_, StorageError>(blocked)
         });
         let blocked: Vec<Digest> = blocked.await?;
+        if usage.cluster.is_some() {
+            let places = usage.reported_places(|_, digest| digest.is_some_and(|digest| blocked.contains(&digest)));
+            return Ok((places.len() as u64, places));
+        }
         let names = usage.pod_names(|digest| digest.is_some_and(|digest| blocked.contains(&digest)));
         Ok((blocked.iter().map(|digest| usage.pods_with(*digest)).sum(), names))
     }

@@ -1,17 +1,15 @@
 //! Garbage collection. The leader proposes what is due, and every node proposes its unknown files. Files are only
 //! removed after an applied log entry says so, never by a node's own clock (invariant I21).
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{
-    AppliedBlob, Collected, Command, LONG_ROUND, Outcome, ProposeError, RepositoryName, Task, WholeState as _,
-};
+use flotilla_raft::{AppliedBlob, Collected, Command, LONG_ROUND, Outcome, ProposeError, Task, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, MissedTickBehavior};
 use uuid::Uuid;
 
+use super::in_use::{COMMAND_PATIENCE, LEADER_PATIENCE};
 use super::retention::NOTICE;
 use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
@@ -27,9 +25,6 @@ const RETRY_EVERY: Duration = Duration::from_secs(60);
 
 /// The most that one log entry collects, because other entries wait while it is applied.
 const ONE_ENTRY: usize = 200;
-
-/// How many repositories are examined at a time.
-const WALKED_AT_ONCE: usize = 100;
 
 /// The most unknown files that one comparison proposes. The next one finds the others.
 const ORPHANS_MAX: usize = 10_000;
@@ -55,9 +50,14 @@ impl Upkeep {
             })
         });
         let (here, elsewhere) = futures::join!(self.collect_orphans(), futures::future::join_all(asked));
-        let untagged = match self.collect_untagged(Duration::ZERO).await {
+        let untagged = match self.collect_untagged(Duration::ZERO, COMMAND_PATIENCE).await {
             // Everything else can still be collected.
-            Err(error @ (CollectError::Kubernetes(_) | CollectError::Pulls(_) | CollectError::Document(_))) => {
+            Err(
+                error @ (CollectError::Kubernetes(_)
+                | CollectError::Pulls(_)
+                | CollectError::Document(_)
+                | CollectError::Unreported(_)),
+            ) => {
                 tracing::warn!(%error, "images without a tag are not deleted");
                 0
             }
@@ -67,59 +67,6 @@ impl Upkeep {
         collected.untagged += untagged;
         collected.orphans += here? + elsewhere.into_iter().sum::<u64>();
         Ok((collected, revision))
-    }
-
-    /// Proposes manifests that have had no tag for longer than the rules allow. Leaves out repositories with retention
-    /// rules that have not been in force for the time `notice`. Returns how many were collected.
-    async fn collect_untagged(&self, notice: Duration) -> Result<u64, CollectError> {
-        if !self.consensus.rules().collects_untagged() {
-            return Ok(0);
-        }
-        self.report_pulls().await?;
-        let (mut count, mut after) = (0, None::<RepositoryName>);
-        let (in_force, in_use) = futures::try_join!(self.current_rules(), self.in_use())?;
-        let is_noticed = self.is_in_force_for(&in_force, notice);
-        let (retention, in_use) = (in_force.content, Arc::new(in_use));
-        loop {
-            let (upkeep, last, rules, used) = (self.clone(), after.clone(), retention.clone(), in_use.clone());
-            let page = blocking(move || {
-                let now_ms = upkeep.consensus.now_ms();
-                let registry = upkeep.consensus.registry();
-                let page = registry.repositories(last.as_ref().map(RepositoryName::as_str), WALKED_AT_ONCE)?;
-                let found = page.into_iter().map(|repository| {
-                    let kept = rules.kept(&repository);
-                    if kept.is_some() && !is_noticed {
-                        return Ok((repository, Vec::new()));
-                    }
-                    let untagged = upkeep.untagged(&repository, kept.as_ref(), &used)?.into_iter();
-                    let due = untagged.filter(|manifest| manifest.due_ms <= now_ms).map(|manifest| manifest.digest);
-                    let due: Vec<Digest> = due.collect();
-                    Ok((repository, due))
-                });
-                found.collect::<Result<Vec<_>, StorageError>>()
-            });
-            let page = page.await??;
-            after = page.last().map(|(repository, _)| repository.clone());
-            for (repository, untagged) in page {
-                let is_covered = self.consensus.rules().untagged_after_ms(&repository).is_some();
-                if is_covered && retention.kept(&repository).is_none() {
-                    self.delete_orphaned_tags(&repository, &in_use).await?;
-                }
-                for some in untagged.chunks(ONE_ENTRY) {
-                    loop {
-                        let (repository, digests) = (repository.clone(), some.to_vec());
-                        let (collected, _) = self.propose(Command::CollectUntagged { repository, digests }).await?;
-                        count += collected.untagged;
-                        if !collected.more {
-                            break;
-                        }
-                    }
-                }
-            }
-            if after.is_none() {
-                return Ok(count);
-            }
-        }
     }
 
     async fn collect_due(&self) -> Result<(Collected, u64), ProposeError> {
@@ -142,7 +89,7 @@ impl Upkeep {
         self.propose(Command::Collect { orphans, limit }).await
     }
 
-    async fn propose(&self, command: Command) -> Result<(Collected, u64), ProposeError> {
+    pub(super) async fn propose(&self, command: Command) -> Result<(Collected, u64), ProposeError> {
         let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
         match answer.result {
             Ok(Outcome::Collected(collected)) => Ok((collected, answer.revision)),
@@ -218,6 +165,9 @@ impl Upkeep {
                 }
                 if next_walk <= Instant::now() && self.consensus.quorum_reachable() {
                     let orphans = self.collect_orphans().await?;
+                    if self.may_collect() {
+                        self.forget_deletions().await?;
+                    }
                     next_walk = Instant::now() + WALK_EVERY;
                     if orphans > 0 {
                         tracing::info!(orphans, "collected unknown files");
@@ -238,7 +188,8 @@ impl Upkeep {
             }
             let round = async {
                 if self.may_collect() {
-                    let (tags, untagged) = (self.retain().await?, self.collect_untagged(NOTICE).await?);
+                    let (tags, untagged) =
+                        (self.retain().await?, self.collect_untagged(NOTICE, LEADER_PATIENCE).await?);
                     if tags + untagged > 0 {
                         tracing::info!(tags, untagged, "deleted images that no rule keeps");
                     }
@@ -246,7 +197,14 @@ impl Upkeep {
                 Ok::<_, CollectError>(())
             };
             task.begin(LONG_ROUND);
-            let result = round.await;
+            let result = match round.await {
+                // That is a problem of its own, and no failure of this task.
+                Err(error @ CollectError::Unreported(_)) => {
+                    tracing::warn!(%error, "no image was deleted");
+                    Ok(())
+                }
+                result => result,
+            };
             let pause = if result.is_ok() { WALK_EVERY } else { RETRY_EVERY };
             task.report(result);
             tokio::time::sleep(pause).await;

@@ -17,6 +17,12 @@ pub(crate) enum CollectError {
     /// It is not known which images run in Kubernetes, so none was deleted.
     #[error("cannot find out which images run in Kubernetes: {0:#}")]
     Kubernetes(anyhow::Error),
+    /// These clusters have not said what they run, so no image was deleted.
+    #[error(
+        "retention is paused until these clusters report: {}. Check their reporters, or retire one with `flotilla delete cluster/NAME`",
+        .0.join(", ")
+    )]
+    Unreported(Vec<String>),
     /// It is not known which images were pulled lately, so none was deleted.
     #[error("cannot record which images were pulled: {0:#}")]
     Pulls(anyhow::Error),

@@ -1,24 +1,33 @@
 //! Images that run in Kubernetes, or that its pod templates name. Neither retention rules nor eviction delete them.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use flotilla_raft::{Registry, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{Command, ProposeError, Registry, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
+use uuid::Uuid;
 
 use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::image::ImageGraph;
-use crate::kubernetes::Age;
+use crate::kubernetes::{Age, Workloads};
+use crate::reporters::Reporter;
 
 /// How often to check whether something deletes images, so that the permissions in Kubernetes matter.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// How often to ask for these permissions.
 const ASK_EVERY: Duration = Duration::from_secs(60);
+
+/// How long a command waits for the reports of other clusters.
+pub(super) const COMMAND_PATIENCE: Duration = Duration::from_secs(30);
+
+/// The same for the leader's own runs.
+pub(super) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
 
 /// What this node may not list in Kubernetes, and when it last asked.
 #[derive(Default)]
@@ -55,6 +64,26 @@ impl InUse {
             }
         }
         used
+    }
+
+    /// Adds the last report of another cluster, as far as its images are here. Blocks.
+    fn add_report(&mut self, registry: &Registry, cluster: &Reporter, rules: &ImageRules) -> Result<(), StorageError> {
+        let mut references = HashSet::new();
+        for entry in registry.reported_images(&cluster.name)? {
+            let name = entry.image.split('@').next().unwrap_or_default();
+            references.extend(entry.digest.map(|digest| format!("{name}@{digest}")));
+            references.insert(entry.image);
+        }
+        let reported = Self::of(&references, rules);
+        for (repository, tag) in reported.tags {
+            self.tags.extend(registry.repository_exists(&repository)?.then_some((repository, tag)));
+        }
+        for (repository, digest) in reported.digests {
+            self.digests.extend(registry.repository_exists(&repository)?.then_some((repository, digest)));
+        }
+        // A silent cluster would keep a cache from evicting anything that was pulled since.
+        self.listed_ms = self.listed_ms.into_iter().chain(cluster.reported_ms().filter(|_| !cluster.is_silent)).min();
+        Ok(())
     }
 
     /// Whether a pull at this time may have been for a pod that the list does not have.
@@ -111,7 +140,28 @@ impl InUse {
 }
 
 impl Upkeep {
-    /// The images that are in use now: a deleted image may be lost for good, so no earlier list counts.
+    /// Asks all other clusters for a report, and waits until [`Upkeep::in_use`] has them. Returns `false` if there are none.
+    ///
+    /// # Errors
+    /// One is silent or has not reported in time, so nothing may be deleted.
+    pub(super) async fn renew_reports(&self, patience: Duration) -> Result<bool, CollectError> {
+        if self.reporters().all().await?.is_empty() {
+            return Ok(false);
+        }
+        let mut missing = self.reporters().silent().await?;
+        if missing.is_empty() {
+            let asked = self.consensus.propose(Uuid::new_v4(), Command::RequestReports).await?;
+            missing = self.reporters().missing_since(asked.revision, patience).await?;
+        }
+        if !missing.is_empty() {
+            return Err(CollectError::Unreported(missing));
+        }
+        self.consensus.read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
+        Ok(true)
+    }
+
+    /// The images that are in use now: a deleted image may be lost for good, so no earlier list of this cluster counts. Of other
+    /// clusters, these are the last reports.
     ///
     /// # Errors
     /// The API server does not say what runs, so nothing may be deleted.
@@ -136,7 +186,25 @@ impl Upkeep {
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
         let signers = blocking(move || documents.signers(&registry)).await??;
         let signatures = signers.iter().filter_map(|signer| signer.repository.clone()).collect();
-        let Some(kubernetes) = &self.own.kubernetes else { return Ok(InUse { signatures, ..InUse::default() }) };
+        let (own, others) = (self.own_workloads(age).await?, self.reporters().all().await?);
+        if own.is_none() && others.is_empty() {
+            return Ok(InUse { signatures, ..InUse::default() });
+        }
+        let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
+        let listed_ms =
+            own.as_ref().map(|own| self.consensus.now_ms().saturating_sub(own.began.elapsed().as_millis() as u64));
+        let in_use = blocking(move || {
+            let rules = ImageRules::of(&*documents.settings(&registry)?);
+            let own = own.map(|own| InUse::of(&own.images.references, &rules));
+            let mut in_use = InUse { signatures, listed_ms, ..own.unwrap_or_default() };
+            others.iter().try_for_each(|cluster| in_use.add_report(&registry, cluster, &rules))?;
+            Ok::<_, CollectError>(in_use.with_signing(&registry)?)
+        });
+        in_use.await?
+    }
+
+    async fn own_workloads(&self, age: Age) -> Result<Option<Arc<Workloads>>, CollectError> {
+        let Some(kubernetes) = &self.own.kubernetes else { return Ok(None) };
         let found = kubernetes.workloads(age).await.map_err(CollectError::Kubernetes)?;
         // The chart grants these permissions. Elsewhere, an account may only be meant for logins, and disks would fill up if
         // nothing were deleted.
@@ -145,14 +213,7 @@ impl Upkeep {
         } else if !found.forbidden.is_empty() {
             return Err(CollectError::Kubernetes(anyhow!("this node may not list {}", found.forbidden.join(", "))));
         }
-        let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
-        let listed_ms = Some(self.consensus.now_ms().saturating_sub(found.began.elapsed().as_millis() as u64));
-        let in_use = blocking(move || {
-            let rules = ImageRules::of(&*documents.settings(&registry)?);
-            let in_use = InUse { signatures, listed_ms, ..InUse::of(&found.images.references, &rules) };
-            Ok::<_, CollectError>(in_use.with_signing(&registry)?)
-        });
-        in_use.await?
+        Ok(Some(found))
     }
 
     /// Why this node may delete images that run in Kubernetes; `None` if it does not.

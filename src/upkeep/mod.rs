@@ -14,6 +14,7 @@ mod retention;
 mod scrub;
 mod storage_limit;
 mod surplus;
+mod untagged;
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use crate::config::Config;
 use crate::documents::in_force::InForce;
 use crate::http::readiness::Readiness;
 use crate::kubernetes::{Installation, Kubernetes};
+use crate::reporters::Reporters;
 use byte_rate::Rate;
 use confirmation::Questions;
 pub(crate) use in_use::InUse;
@@ -33,7 +35,7 @@ use scrub::Scrub;
 
 pub(crate) use error::CollectError;
 pub(crate) use pulls::Pulls;
-pub(crate) use retention::{Expired, RETENTION_ACTOR};
+pub(crate) use retention::{Expired, PlannedTags, RETENTION_ACTOR};
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 pub(crate) use storage_limit::StorageSize;
 
@@ -59,6 +61,8 @@ struct Own {
     documents: InForce,
     /// Knows which images run.
     kubernetes: Option<Kubernetes>,
+    /// Knows which images run in other clusters.
+    reporters: Reporters,
     permissions: Mutex<ListPermissions>,
     /// The Helm release that this node belongs to, if any.
     installation: Option<Installation>,
@@ -82,6 +86,7 @@ impl Upkeep {
             walking: tokio::sync::Mutex::default(),
             pulls: Pulls::default(),
             storage_size: Mutex::default(),
+            reporters: Reporters::new(consensus.clone(), blobs.peers().clone(), documents.clone()),
             documents,
             kubernetes,
             permissions: Mutex::default(),
@@ -94,8 +99,14 @@ impl Upkeep {
         &self.own.documents
     }
 
+    /// The other Kubernetes clusters.
+    pub(crate) fn reporters(&self) -> &Reporters {
+        &self.own.reporters
+    }
+
     /// Starts the background tasks.
     pub(crate) fn start(&self, tasks: &Tasks) {
+        self.reporters().start(tasks);
         tasks.spawn("repair", |task| repair::Repair::new(self.clone()).run(task));
         tasks.every("pull times", pulls::REPORT_EVERY, self, |this| async move {
             this.pulls().report(&this.consensus).await

@@ -1,10 +1,11 @@
 //! Deletes tags that the retention rules do not keep. Their manifests become untagged, and are collected like all others.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_raft::rules::Rules;
 use flotilla_raft::{
     Command, Condition, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, WholeState as _,
     actor,
@@ -13,7 +14,7 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::companions::TagRole;
-use super::in_use::InUse;
+use super::in_use::{COMMAND_PATIENCE, InUse, LEADER_PATIENCE};
 use super::{CollectError, Upkeep};
 use crate::blocking::blocking;
 use crate::documents::in_force::Versioned;
@@ -37,16 +38,19 @@ const ORPHANED: &str = "its image no longer exists";
 const PAGE: usize = 1000;
 
 /// The most expired tags in memory. To find more, all tags are read again.
-const FOUND_MAX: usize = 50_000;
+pub(super) const FOUND_MAX: usize = 50_000;
 
 /// The most tags that one log entry deletes, because other entries wait while it is applied.
-const ONE_ENTRY: usize = 40;
+pub(super) const ONE_ENTRY: usize = 40;
 
 /// The most manifests of a repository whose size is determined.
 const MEASURED_MAX: usize = 10_000;
 
+/// What the tags of some repositories are about to become; `None` for those that are deleted.
+pub(crate) type PlannedTags = BTreeMap<RepositoryName, BTreeMap<Tag, Option<TagRecord>>>;
+
 /// A tag that no rule keeps.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ExpiredTag {
     pub(crate) repository: RepositoryName,
     pub(crate) tag: Tag,
@@ -92,28 +96,42 @@ impl Upkeep {
         let in_force = self.current_rules().await?;
         let is_new = in_force.revision > 0 && !self.is_in_force_for(&in_force, NOTICE);
         let notice_ends_ms = is_new.then(|| in_force.since_ms + NOTICE.as_millis() as u64);
-        Ok(Expired { notice_ends_ms, ..self.expired_if(in_force.content, limit).await? })
+        Ok(Expired { notice_ends_ms, ..self.expired_if(in_force.content, limit, false).await? })
     }
 
-    /// The same if these rules were in force.
+    /// The same by these rules. If they `are_new`, as if they were applied now.
     ///
     /// # Errors
     /// Damaged data.
-    pub(crate) async fn expired_if(&self, rules: Arc<RetentionRules>, limit: usize) -> Result<Expired, CollectError> {
+    pub(crate) async fn expired_if(
+        &self,
+        rules: Arc<RetentionRules>,
+        limit: usize,
+        are_new: bool,
+    ) -> Result<Expired, CollectError> {
         // As a run does. Without a quorum, the plan only lacks the pulls of the last minute.
         if self.consensus.quorum_reachable() {
             let _ = self.report_pulls().await;
         }
-        self.expired_by(rules, limit).await
+        self.expired_by(rules, limit, are_new).await
     }
 
-    async fn expired_by(&self, rules: Arc<RetentionRules>, limit: usize) -> Result<Expired, CollectError> {
+    async fn expired_by(
+        &self,
+        rules: Arc<RetentionRules>,
+        limit: usize,
+        are_new: bool,
+    ) -> Result<Expired, CollectError> {
         let (upkeep, in_use) = (self.clone(), self.in_use().await?);
         let expired = blocking(move || {
             let mut expired = Expired::default();
+            let in_force = upkeep.consensus.rules();
+            let tried = are_new
+                .then(|| Rules::clone(&in_force).with_space(&rules.space, upkeep.consensus.now_ms()).ok())
+                .flatten();
             upkeep.each_repository(&rules, |repository, kept| {
                 let mut manifests = HashMap::new();
-                upkeep.each_expired(repository, kept, &in_use, |tag| {
+                upkeep.each_expired(repository, kept, &in_use, &BTreeMap::new(), |tag| {
                     expired.total += 1;
                     if manifests.len() < MEASURED_MAX {
                         *manifests.entry(tag.digest).or_insert(0) += 1;
@@ -125,7 +143,7 @@ impl Upkeep {
                 })?;
                 expired.bytes += upkeep.size_of(repository, manifests)?;
                 let Some(kept) = kept else { return Ok(()) };
-                let untagged = upkeep.untagged(repository, Some(kept), &in_use)?;
+                let untagged = upkeep.untagged(repository, tried.as_ref().unwrap_or(&in_force), Some(kept), &in_use)?;
                 expired.untagged_total += untagged.len() as u64;
                 let left = limit.saturating_sub(expired.untagged.len());
                 expired.untagged.extend(untagged.into_iter().take(left).map(|one| (repository.clone(), one)));
@@ -143,13 +161,23 @@ impl Upkeep {
     pub(crate) async fn delete_expired_tags(&self) -> Result<u64, CollectError> {
         self.report_pulls().await?;
         let in_force = self.current_rules().await?;
-        self.delete_expired_by(in_force).await
+        self.delete_expired_by(in_force, COMMAND_PATIENCE).await
     }
 
-    async fn delete_expired_by(&self, in_force: Versioned<RetentionRules>) -> Result<u64, CollectError> {
+    async fn delete_expired_by(
+        &self,
+        in_force: Versioned<RetentionRules>,
+        patience: Duration,
+    ) -> Result<u64, CollectError> {
         let mut deleted = 0;
         loop {
-            let found = self.expired_by(in_force.content.clone(), FOUND_MAX).await?;
+            let mut found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
+            if found.total > 0 && self.renew_reports(patience).await? {
+                let planned = HashSet::<ExpiredTag>::from_iter(found.tags);
+                self.report_pulls().await?;
+                found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
+                found.tags.retain(|tag| planned.contains(tag));
+            }
             let mut round = 0;
             for tags in found.tags.chunks(ONE_ENTRY) {
                 let changed_at = self.consensus.registry().kind_revision("retention")?;
@@ -169,28 +197,31 @@ impl Upkeep {
         }
     }
 
-    /// Deletes the signatures of deleted images in a repository that only `collect_untagged` covers.
-    pub(super) async fn delete_orphaned_tags(
-        &self,
-        repository: &RepositoryName,
-        in_use: &Arc<InUse>,
-    ) -> Result<(), CollectError> {
-        let (upkeep, repository, in_use) = (self.clone(), repository.clone(), in_use.clone());
+    /// Those of the planned tags that the rules in force would delete, as `REPOSITORY:TAG`.
+    ///
+    /// # Errors
+    /// It is not known what the rules keep, or what runs.
+    pub(crate) async fn expired_after(&self, mut planned: PlannedTags) -> Result<Vec<String>, CollectError> {
+        let rules = self.current_rules().await?.content;
+        planned.retain(|repository, _| self.consensus.rules().untagged_after_ms(repository).is_some());
+        if planned.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (upkeep, in_use) = (self.clone(), self.in_use().await?);
         let found = blocking(move || {
             let mut found = Vec::new();
-            upkeep.each_expired(&repository, None, &in_use, |tag| {
-                found.extend((found.len() < FOUND_MAX).then_some(tag));
-                Ok(())
-            })?;
+            for (repository, planned) in &planned {
+                upkeep.each_expired(repository, rules.kept(repository).as_ref(), &in_use, planned, |expired| {
+                    found.extend(planned.contains_key(&expired.tag).then(|| format!("{repository}:{}", expired.tag)));
+                    Ok(())
+                })?;
+            }
             Ok::<_, StorageError>(found)
         });
-        for tags in found.await??.chunks(ONE_ENTRY) {
-            self.delete_tags(tags.to_vec()).await?;
-        }
-        Ok(())
+        Ok(found.await??)
     }
 
-    async fn delete_tags(&self, tags: Vec<ExpiredTag>) -> Result<u64, CollectError> {
+    pub(super) async fn delete_tags(&self, tags: Vec<ExpiredTag>) -> Result<u64, CollectError> {
         let registry = self.consensus.registry().clone();
         let changes = blocking(move || {
             let mut changes = Vec::new();
@@ -234,14 +265,14 @@ impl Upkeep {
         match in_force.revision > 0 && self.is_in_force_for(&in_force, NOTICE) {
             true => {
                 self.report_pulls().await?;
-                self.delete_expired_by(in_force).await
+                self.delete_expired_by(in_force, LEADER_PATIENCE).await
             }
             false => Ok(0),
         }
     }
 
     /// Calls `each` for every repository that a retention rule or `collect_untagged` covers.
-    fn each_repository(
+    pub(super) fn each_repository(
         &self,
         rules: &RetentionRules,
         mut each: impl FnMut(&RepositoryName, Option<&Kept<'_>>) -> Result<(), StorageError>,
@@ -264,18 +295,19 @@ impl Upkeep {
     }
 
     /// Calls `each` for every tag of a repository that no rule keeps. Without a retention rule, these are only the
-    /// companions of deleted images.
-    fn each_expired(
+    /// companions of deleted images. The `planned` changes count as made.
+    pub(super) fn each_expired(
         &self,
         repository: &RepositoryName,
         kept: Option<&Kept<'_>>,
         in_use: &InUse,
+        planned: &BTreeMap<Tag, Option<TagRecord>>,
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let role = |tag: &ExpiredTag| self.role_of(repository, &tag.tag, &tag.digest, in_use);
         // For each role, the oldest of the newest tags is on top.
         let mut newest = BTreeMap::<TagRole, BinaryHeap<_>>::new();
-        self.each_tag(repository, |tag| {
+        self.each_tag(repository, planned, |tag| {
             let newest = newest.entry(role(&tag)?).or_default();
             newest.push(Reverse(position(&tag)));
             if newest.len() > kept.map_or(0, |kept| kept.newest) {
@@ -290,7 +322,7 @@ impl Upkeep {
             let oldest_kept = newest.get(&role)?.peek();
             unkept.clone().filter(|_| oldest_kept.is_none_or(|Reverse(oldest)| position(tag) < *oldest))
         };
-        self.each_tag(repository, |tag| {
+        self.each_tag(repository, planned, |tag| {
             let reason = match role(&tag)? {
                 TagRole::Companion => None,
                 TagRole::Orphan if !self.has_waited(repository, tag.moved_ms) => None,
@@ -348,12 +380,13 @@ impl Upkeep {
     pub(super) fn untagged(
         &self,
         repository: &RepositoryName,
+        rules: &Rules,
         kept: Option<&Kept<'_>>,
         in_use: &InUse,
     ) -> Result<Vec<Untagged>, StorageError> {
         let consensus = &self.consensus;
         let mut found = Vec::new();
-        for untagged in consensus.registry().untagged(repository, &consensus.rules())? {
+        for untagged in consensus.registry().untagged(repository, rules)? {
             let is_kept = match kept {
                 Some(kept) => self.was_pulled(repository, kept, &untagged.digest, untagged.since_ms)?,
                 None => false,
@@ -396,16 +429,28 @@ impl Upkeep {
     fn each_tag(
         &self,
         repository: &RepositoryName,
+        planned: &BTreeMap<Tag, Option<TagRecord>>,
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let (registry, mut after) = (self.consensus.registry(), None::<Tag>);
+        let mut visit = |tag: &Tag, record: &TagRecord| {
+            let (repository, tag, revision) = (repository.clone(), tag.clone(), record.pushed_revision());
+            each(ExpiredTag {
+                repository,
+                tag,
+                digest: record.digest,
+                moved_ms: record.time_ms,
+                revision,
+                reason: Arc::default(),
+            })
+        };
+        planned.iter().try_for_each(|(tag, record)| record.as_ref().map_or(Ok(()), |record| visit(tag, record)))?;
         loop {
             let page = registry.tag_records(repository, after.as_ref(), PAGE)?;
             after = page.last().map(|(tag, _)| tag.clone());
-            for (tag, TagRecord { digest, time_ms, revision, .. }) in page {
-                let (repository, reason) = (repository.clone(), Arc::default());
-                each(ExpiredTag { repository, tag, digest, moved_ms: time_ms, revision, reason })?;
-            }
+            page.iter()
+                .filter(|(tag, _)| !planned.contains_key(tag))
+                .try_for_each(|(tag, record)| visit(tag, record))?;
             if after.is_none() {
                 return Ok(());
             }

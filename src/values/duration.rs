@@ -54,3 +54,10 @@ pub(crate) fn point_in_time(text: &str, now: Duration) -> Result<Duration, &'sta
         .or_else(|| Some(now.saturating_sub(parse(bare(text)).ok()?)))
         .ok_or("expected a date such as 2026-12-17, a time such as 2026-12-17T08:00:00Z, or a duration such as 1h")
 }
+
+/// Turns a date into its last millisecond, and leaves any other text alone.
+pub(crate) fn end_of_date(text: &str) -> String {
+    Some(format!("{}T23:59:59.999Z", bare(text)))
+        .filter(|end| date_or_time(end).is_ok())
+        .unwrap_or_else(|| text.to_owned())
+}

@@ -79,6 +79,9 @@ pub(super) async fn plan_block(node: web::Data<Node>, request: HttpRequest) -> R
     let planner = Planner::new(&node, registry, &rules, &asked, own)?;
     let mut plan = planner.plan(&cluster).await?;
     plan.add_pods(&node, &cluster, &asked.target, &rules).await;
+    if !asked.is_quick {
+        plan.add_other_clusters(&node, &asked.target, &rules).await?;
+    }
     let is_digest = matches!(asked.target, BlockTarget::Digest(_));
     plan.add_gaps(&cluster, planner.is_cached || (is_digest && node.fetcher.has_upstreams()));
     Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &plan))
@@ -323,5 +326,5 @@ fn own_repository(
         return Ok((host == Some(&image.registry)).then(|| image.repository.clone()));
     }
     let Some(repository) = text.split([':', '@']).next().and_then(|name| name.parse().ok()) else { return Ok(None) };
-    Ok(registry.repository_exists(&repository)?.then_some(repository))
+    Ok((registry.repository_exists(&repository)? || registry.deletion(&repository)?.is_some()).then_some(repository))
 }

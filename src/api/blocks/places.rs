@@ -58,7 +58,7 @@ impl PlaceSearch {
             if found.len() == total {
                 break;
             }
-            page = self.registry.repositories(last.as_ref().map(RepositoryName::as_str), PAGE)?;
+            page = self.registry.repositories_with_deleted(last.as_ref(), PAGE)?;
             last = page.last().cloned();
             if last.is_none() {
                 break;

@@ -11,6 +11,7 @@ use crate::documents::block::BlockTarget;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::documents::parse_stored;
+use crate::http::error::HttpError;
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 use crate::node::Node;
 use crate::running::used_by;
@@ -82,6 +83,23 @@ impl BlockPlan {
         let placed =
             by_tag.flat_map(|(text, usage)| usage.pods.keys().map(|namespace| (namespace.clone(), text.clone())));
         self.check_new_pods(node, placed.filter(|(namespace, _)| survey.webhook.includes(namespace)).collect()).await;
+    }
+
+    /// Adds where other clusters use the image. Their reports never decide what is blocked: a reporter has no such permission.
+    pub(super) async fn add_other_clusters(
+        &mut self,
+        node: &Node,
+        target: &BlockTarget,
+        rules: &ImageRules,
+    ) -> Result<(), HttpError> {
+        for reporter in node.upkeep.reporters().all().await? {
+            let survey = node.running.report_of(&reporter, |_| true).await?;
+            let users = survey.images.iter().filter(|(text, usage)| self.concerns(text, usage, target, rules));
+            let places = BTreeSet::from_iter(users.flat_map(|(_, usage)| used_by(usage, None)));
+            self.used_by.extend(places.into_iter().take(PODS_MAX));
+            self.warnings.extend(reporter.silence());
+        }
+        Ok(())
     }
 
     /// Asks admission about pods like those that use the image. One that keeps its tag could start the copy on its machine.

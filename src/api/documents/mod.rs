@@ -185,7 +185,7 @@ pub(super) async fn documents_in(
     documents_or_none(node, request, payload, false).await
 }
 
-async fn documents_or_none(
+pub(super) async fn documents_or_none(
     node: &Node,
     request: &HttpRequest,
     payload: web::Payload,

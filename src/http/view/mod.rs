@@ -9,7 +9,9 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Change, DocumentName, Place, Registry, RepositoryName, RepositorySize, WholeState as _};
+use flotilla_raft::{
+    Change, DocumentName, Place, Registry, RepositoryDeletion, RepositoryName, RepositorySize, WholeState as _,
+};
 use flotilla_storage::{Digest, StorageError};
 
 use super::error::{Code, HttpError};
@@ -155,6 +157,30 @@ impl View {
             self.registry.repository_sizes(last.map(|(name, _)| name).or(after), count)
         };
         first_listed(limit, read, |(name, _)| self.sees(name))
+    }
+
+    /// Up to `limit` wanted repositories after `after` that were deleted, with the bytes that each keeps. Unless the client may
+    /// audit, only those that it may restore.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn deleted_repositories(
+        &self,
+        after: Option<&RepositoryName>,
+        limit: usize,
+        is_wanted: impl Fn(&RepositoryName, &RepositoryDeletion) -> bool,
+    ) -> Result<Vec<(RepositoryName, RepositoryDeletion, u64)>, StorageError> {
+        let read = |last: Option<&(RepositoryName, RepositoryDeletion)>, count| {
+            self.registry.deleted_repositories(last.map(|(name, _)| name).or(after), count)
+        };
+        let may_know = |name: &RepositoryName| {
+            self.client.may(Permission::Audit, None) || self.client.may(Permission::Manage, Some(name))
+        };
+        let found = first_listed(limit, read, |(name, deletion)| may_know(name) && is_wanted(name, deletion))?;
+        found
+            .into_iter()
+            .map(|(name, deletion)| self.registry.deleted_bytes(&name).map(|bytes| (name, deletion, bytes)))
+            .collect()
     }
 
     /// What the client may see of the next `limit` changes.

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use flotilla_raft::{
-    FormerManifest, LinkRecord, ManifestRecord, Referrer, Registry, RepositoryName, Tag, TagRecord, TagVersion,
-    WholeState as _,
+    FormerManifest, LinkRecord, ManifestRecord, Referrer, Registry, RepositoryDeletion, RepositoryName, Tag, TagRecord,
+    TagVersion, WholeState as _,
 };
 use flotilla_storage::{Digest, StorageError};
 
@@ -91,9 +91,14 @@ impl Repository {
         }
     }
 
-    /// A deleted manifest that is kept for history.
+    /// Its last deletion, if that can be taken back.
+    pub(crate) fn deletion(&self) -> Read<Option<RepositoryDeletion>> {
+        self.registry.deletion(&self.name)
+    }
+
+    /// A deleted manifest that is kept for history, unless the whole repository was deleted since.
     pub(crate) fn former_manifest(&self, digest: &Digest) -> Read<Option<FormerManifest>> {
-        self.registry.former_manifest(&self.name, digest)
+        self.registry.readable_former(&self.name, digest)
     }
 
     /// A blob by its digest.

@@ -79,6 +79,12 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/api/v1/retention/run", "admin"),
     ("GET", "/api/v1/repositories", "login"),
     ("DELETE", "/api/v1/repositories/{repository}", "manage"),
+    ("GET", "/api/v1/deleted-repositories", "login"),
+    ("POST", "/api/v1/deleted-repositories/{repository}/restore", "manage"),
+    ("POST", "/api/v1/undo", "admin"),
+    ("GET", "/api/v1/clusters", "audit"),
+    ("GET", "/api/v1/clusters/{name}/report", "report"),
+    ("PUT", "/api/v1/clusters/{name}/report", "report"),
     ("GET", "/api/v1/documents", "audit"),
     ("PUT", "/api/v1/documents", "admin"),
     ("POST", "/api/v1/documents/sync", "admin"),
@@ -94,15 +100,16 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
 ];
 
 /// Each user, and what the access rules let it do.
-const USERS: [(&str, &[&str]); 5] = [
+const USERS: [(&str, &[&str]); 6] = [
     ("nobody", &[]),
     ("reader", &["pull"]),
     ("writer", &["pull", "push"]),
     ("manager", &["pull", "push", "manage"]),
     ("auditor", &["audit"]),
+    ("reporter", &["report"]),
 ];
 
-const EVERYTHING: [&str; 5] = ["pull", "push", "manage", "audit", "admin"];
+const EVERYTHING: [&str; 6] = ["pull", "push", "manage", "report", "audit", "admin"];
 
 const PUBLIC: &str = "  - {who: [anonymous], may: pull, repositories: ['public/**']}\n";
 
@@ -113,6 +120,7 @@ rules:
   - {who: ['user:writer', 'robot:ci'], may: push, repositories: ['team/**']}
   - {who: ['user:manager'], may: manage, repositories: ['team/**']}
   - {who: ['user:auditor'], may: audit}
+  - {who: ['user:reporter'], may: report, clusters: [v1]}
 ";
 
 pub(crate) fn on_protected(test: impl AsyncFnOnce(&Cluster, &Client) -> Result<()>) -> Result<()> {

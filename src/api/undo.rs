@@ -1,0 +1,212 @@
+//! The HTTP API that takes changes back: those of an account, or the deletion of a repository.
+
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
+use flotilla_raft::json::Object;
+use flotilla_raft::{RepositoryName, level};
+use flotilla_storage::StorageError;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_actix_web::service_config::ServiceConfig;
+
+use super::access::full_name;
+use super::documents::refused;
+use crate::http::body::read_body;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::freshness::Freshness;
+use crate::http::record::HandlerNotes;
+use crate::http::request::query;
+use crate::http::revision::at_revision;
+use crate::http::view::{Repository, View};
+use crate::node::Node;
+use crate::timestamp::{now, rfc3339};
+use crate::undo::{self, Incident, UndoReport};
+use crate::upkeep::RETENTION_ACTOR;
+use crate::values::text::bare;
+use crate::values::{duration, patterns};
+
+/// The maximum size of a request body, in bytes.
+const BODY_MAX: u64 = 16 << 10;
+
+/// The most repositories in a list, and the most tags of an undo that the audit log names.
+const LIST_MAX: usize = 1000;
+
+/// Registers the routes.
+pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
+    routes.service(undo_changes).service(list_deleted).service(restore_repository);
+}
+
+/// The changes to take back.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct UndoRequest {
+    /// The account, such as `robot:ci`; or `anonymous`, or `retention`.
+    pub(crate) by: String,
+    /// A time in RFC 3339 format, a date, or a duration such as `2h`.
+    pub(crate) since: String,
+    /// The same for the end; default: now.
+    pub(crate) until: Option<String>,
+    /// Patterns such as `shop/**`; default: all.
+    #[serde(default)]
+    pub(crate) repositories: Vec<String>,
+    /// The `revision` of a dry run, to take back nothing that this has not shown.
+    pub(crate) revision: Option<u64>,
+    /// Whether to change nothing.
+    #[serde(default)]
+    pub(crate) dry_run: bool,
+}
+
+impl UndoRequest {
+    fn incident(&self) -> Result<Incident, HttpError> {
+        let time = |field: &str, text: &str| match duration::point_in_time(text, now()) {
+            Ok(time) => Ok(time.as_millis() as u64),
+            Err(reason) => Err(refused(format_args!("{field}: {reason}"))),
+        };
+        let times_ms = time("since", &self.since)?
+            ..=self.until.as_ref().map_or(Ok(u64::MAX), |until| time("until", &duration::end_of_date(until)))?;
+        if times_ms.is_empty() {
+            return Err(refused("until is before since: swap them"));
+        }
+        let actor = match bare(&self.by) {
+            "" => return Err(refused("by: name an account, such as robot:ci")),
+            RETENTION_ACTOR => RETENTION_ACTOR.to_owned(),
+            "eviction" => {
+                return Err(refused("by: what was evicted is fetched again by the next pull, and needs no undo"));
+            }
+            name => full_name(name),
+        };
+        let repositories = self.repositories.iter().map(|text| patterns::filter(text)).collect::<Result<_, _>>();
+        let repositories = repositories.map_err(|reason| refused(format_args!("repositories: {reason}")))?;
+        Ok(Incident { actor: Some(actor), times_ms, revisions: 0..=self.revision.unwrap_or(u64::MAX), repositories })
+    }
+}
+
+/// Takes back what an account did to tags, manifests and repositories.
+///
+/// This takes several revisions. If it is interrupted, the same request does the rest.
+#[utoipa::path(
+    request_body = UndoRequest,
+    responses(
+        (status = 200, body = UndoReport),
+        (status = 409, description = "Retention would delete the tags again, or the upgrade to 0.14 is not complete"),
+    )
+)]
+#[post("/api/v1/undo")]
+async fn undo_changes(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let Object::<UndoRequest>(asked) = serde_json::from_slice(&body).map_err(refused)?;
+    let incident = asked.incident()?;
+    let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
+    require_upgrade(&node).await?;
+    let mut report = undo::undo(&node.consensus, &node.upkeep, incident, asked.dry_run).await?;
+    report.warnings.extend(is_in_future.then(|| "since is in the future: a time without an offset is UTC".to_owned()));
+    if !report.pushed.is_empty() {
+        let digests = report.pushed.iter().map(|one| one.digest).collect();
+        let users = node.running.users_of(&View::of(&request)?, digests).await;
+        report.pushed.iter_mut().for_each(|one| one.used_by = users.of(&[one.digest]));
+        report.warnings.extend(users.failure);
+    }
+    Ok(respond(&node, &request, &report))
+}
+
+async fn require_upgrade(node: &Node) -> Result<(), HttpError> {
+    node.consensus.read_barrier().await?;
+    if node.consensus.level() >= level::UNDO {
+        return Ok(());
+    }
+    Err(HttpError::conflict(
+        "the upgrade to 0.14 is not complete: upgrade all nodes, and run `flotilla cluster upgrade`. Until then, `flotilla tag rollback` \
+         restores single tags",
+    ))
+}
+
+fn respond(node: &Node, request: &HttpRequest, report: &UndoReport) -> HttpResponse {
+    let also = report.tags.iter().filter(|_| report.applied).take(LIST_MAX).map(|tag| tag.name()).collect();
+    request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
+    at_revision(node.consensus.applied_index(), Freshness::Current, report)
+}
+
+/// Deleted repositories that can be restored.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct DeletedRepositories {
+    /// Up to 1,000, by name. Set `after` for the next ones.
+    pub(crate) repositories: Vec<RestorableRepository>,
+    /// Whether there are more.
+    pub(crate) more: bool,
+    /// Whether a deletion would erase a repository at once, because the upgrade to 0.14 is not complete.
+    pub(crate) erases: bool,
+}
+
+/// The last deletion of a repository. Times are in RFC 3339 format.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RestorableRepository {
+    pub(crate) repository: String,
+    /// The size of what is kept of it, in bytes.
+    pub(crate) bytes: u64,
+    pub(crate) deleted_at: String,
+    /// Empty for a client that had not logged in.
+    pub(crate) deleted_by: String,
+    pub(crate) restorable_until: String,
+}
+
+/// Lists the deleted repositories that the client may restore, or all with the permission `audit`.
+#[utoipa::path(
+    params(("after" = Option<String>, Query, description = "Only repositories whose names come after this one")),
+    responses((status = 200, body = DeletedRepositories)),
+)]
+#[get("/api/v1/deleted-repositories")]
+async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
+    let freshness = node.catch_up().await?;
+    let (view, rules, now_ms) = (View::of(&request)?, node.consensus.rules(), node.consensus.now_ms());
+    let erases = node.consensus.level() < level::UNDO;
+    let list = blocking_http(move || {
+        let found = view.deleted_repositories(after.as_ref(), LIST_MAX + 1, |name, deletion| {
+            deletion.kept_until_ms(name, &rules) > now_ms
+        })?;
+        let more = found.len() > LIST_MAX;
+        let repositories = found.into_iter().take(LIST_MAX).map(|(name, deletion, bytes)| RestorableRepository {
+            restorable_until: rfc3339(deletion.kept_until_ms(&name, &rules)),
+            repository: name.into(),
+            bytes,
+            deleted_at: rfc3339(deletion.time_ms),
+            deleted_by: deletion.actor,
+        });
+        Ok::<_, StorageError>(DeletedRepositories { repositories: repositories.collect(), more, erases })
+    });
+    Ok(at_revision(node.consensus.applied_index(), freshness, &list.await?))
+}
+
+/// Takes back the last deletion of a repository. Tags that were pushed since stay as they are.
+#[utoipa::path(
+    params(("repository" = String, Path, description = "The repository; may contain slashes")),
+    responses((status = 200, body = UndoReport), (status = 404, description = "It is not deleted, or no longer kept")),
+)]
+#[post("/api/v1/deleted-repositories/{repository:.+}/restore")]
+async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let repository = Repository::of(&request)?;
+    require_upgrade(&node).await?;
+    let (rules, now_ms) = (node.consensus.rules(), node.consensus.now_ms());
+    let Some(deletion) = repository.deletion()?.filter(|it| it.kept_until_ms(repository.name(), &rules) > now_ms)
+    else {
+        let state = if repository.exists()? {
+            "exists, and has no deletion to take back"
+        } else {
+            "is not among the deleted repositories"
+        };
+        let message = format!("{repository} {state}: `flotilla repository list --deleted` shows those that are kept");
+        return Err(HttpError::not_found(Code::NameUnknown, message));
+    };
+    let name = flotilla_raft::rules::glob(repository.name().as_str()).map_err(refused)?;
+    let incident = Incident {
+        actor: None,
+        times_ms: 0..=u64::MAX,
+        revisions: deletion.began..=deletion.ended,
+        repositories: vec![name],
+    };
+    Ok(respond(&node, &request, &undo::undo(&node.consensus, &node.upkeep, incident, false).await?))
+}

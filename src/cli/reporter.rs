@@ -1,0 +1,150 @@
+//! `flotilla reporter`: tells a registry what another Kubernetes cluster runs, and lists these clusters.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flotilla_raft::{ClusterFacts, ReportedImage};
+use reqwest::{Method, RequestBuilder};
+
+use super::api::{self, Node, Query};
+use super::image_names::if_earlier_release;
+use super::output::{complain, progress, table};
+use crate::documents::account::is_name;
+use crate::kubernetes::Kubernetes;
+use crate::reporters::ReportingClusters;
+use crate::reporters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn, UsedImage};
+use crate::signals;
+use crate::timestamp::ago;
+use crate::values::path;
+use crate::values::text::bare;
+
+/// The longest pause after a failure. Retention waits for half a minute.
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+
+/// Report what another Kubernetes cluster runs, so that the registry keeps it
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum ReporterCommand {
+    Run(RunReporter),
+    /// Print the clusters that are expected to report, and when each last did. `flotilla delete cluster/NAME` retires one
+    List(Query),
+}
+
+/// Send the images of all pods and workloads to the registry, whenever it asks for them.
+///
+/// The registry needs a document of the kind `cluster` with this name, and the account needs the permission `report`.
+#[derive(Debug, clap::Args)]
+pub(super) struct RunReporter {
+    /// The name of this cluster at the registry
+    #[arg(long, env = "FLOTILLA_CLUSTER", value_name = "NAME", value_parser = cluster)]
+    cluster: String,
+
+    /// How to reach the API server; default: as the ServiceAccount of this pod
+    #[arg(long, value_name = "FILE", value_parser = path::option())]
+    kubeconfig: Option<PathBuf>,
+
+    /// Report once and exit
+    #[arg(long)]
+    once: bool,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+/// Parses the name of a cluster, or of its document.
+pub(super) fn cluster(text: &str) -> Result<String, &'static str> {
+    let name = bare(text).trim_start_matches("cluster/");
+    is_name(name)
+        .then(|| name.to_owned())
+        .ok_or("expected lower-case letters, digits, dots and hyphens, such as prod-eu")
+}
+
+impl ReporterCommand {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        let done = api::run(async {
+            match self {
+                Self::Run(reporter) => reporter.run().await,
+                Self::List(query) => query.print(Method::GET, "/api/v1/clusters", list).await.map(drop),
+            }
+        });
+        done.map(|()| ExitCode::SUCCESS).map_err(if_earlier_release)
+    }
+}
+
+impl RunReporter {
+    async fn run(&self) -> anyhow::Result<()> {
+        let kubernetes = Kubernetes::connect(self.kubeconfig.as_deref(), None).await?;
+        let kubernetes = kubernetes.context("this is not a pod with a ServiceAccount: use --kubeconfig FILE")?;
+        if self.once {
+            return self.report_if_due(&kubernetes, None).await.map(drop);
+        }
+        signals::stop_request()?.run_until_cancelled(self.keep_reporting(&kubernetes)).await;
+        Ok(())
+    }
+
+    async fn keep_reporting(&self, kubernetes: &Kubernetes) {
+        let (mut last, mut pause) = (None, api::PAUSE);
+        loop {
+            match self.report_if_due(kubernetes, last).await {
+                Ok(ticket) => (last, pause) = (ticket, api::PAUSE),
+                Err(error) => {
+                    complain(format_args!("{:#}; trying again in {pause:?}", if_earlier_release(error)));
+                    tokio::time::sleep(pause).await;
+                    (last, pause) = (None, PAUSE_MAX.min(2 * pause));
+                }
+            }
+        }
+    }
+
+    /// Waits for a while until the registry wants a report, and sends it. Returns the ticket of the last one.
+    async fn report_if_due(
+        &self,
+        kubernetes: &Kubernetes,
+        last: Option<ReportTicket>,
+    ) -> anyhow::Result<Option<ReportTicket>> {
+        let path = format!("/api/v1/clusters/{}/report", self.cluster);
+        let fill = |request: RequestBuilder| request.query(&last.unwrap_or_default()).timeout(api::PATIENCE);
+        let ReportTurn { revision, time_ms, is_due } = self.node.send(Method::GET, &path, fill).await?.json().await?;
+        if !is_due {
+            return Ok(last);
+        }
+        let (ClusterFacts { identity, platforms, unchecked_namespaces }, entries) =
+            kubernetes.report().await.context("cannot list the cluster")?;
+        let images = entries.into_iter().map(|ReportedImage { image, namespace, digest }| UsedImage {
+            image,
+            namespace,
+            digest,
+        });
+        let report =
+            ClusterReport { revision, time_ms, identity, platforms, unchecked_namespaces, images: images.collect() };
+        let fill = |request: RequestBuilder| request.json(&report).timeout(api::PATIENCE);
+        let ReportReceipt { added, removed } = self.node.send(Method::PUT, &path, fill).await?.json().await?;
+        if last.is_none() || added + removed > 0 {
+            progress(format_args!(
+                "Reported the images of {}: {added} added, {removed} removed, {} entries in total.",
+                self.cluster,
+                report.images.len()
+            ));
+        }
+        Ok(Some(ReportTicket { revision, time_ms }))
+    }
+}
+
+fn list(all: &ReportingClusters) -> String {
+    let mut table = table(["cluster", "images", "last report", "state"]);
+    for one in &all.clusters {
+        let last = one.reported_at.as_deref().map_or("never".to_owned(), ago);
+        table.add_row([
+            one.name.as_str(),
+            &one.images.to_string(),
+            &last,
+            if one.silent { "silent: retention is paused" } else { "reporting" },
+        ]);
+    }
+    if table.is_empty() {
+        "No cluster is expected to report: apply a document with `kind: cluster`.".to_owned()
+    } else {
+        table.trim_fmt()
+    }
+}

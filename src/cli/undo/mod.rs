@@ -1,0 +1,205 @@
+//! `flotilla undo`, and the restoring of a repository.
+
+mod text;
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+use reqwest::{Method, RequestBuilder};
+
+use super::api::{self, Failure, Node, Query};
+use super::documents::tell_changes;
+use super::image_names::if_earlier_release;
+use super::output::{Format, complain, counted, say, say_answer};
+use super::{block, confirm, input};
+use crate::api::undo::UndoRequest;
+use crate::documents::block::{Block, DIGESTS_MAX};
+use crate::escape;
+use crate::undo::{PushedKind, Reversal, UndoReport};
+
+/// Take back what one account did: its tags, deletions and signatures.
+///
+/// The command shows a plan, and asks. Tags that somebody else has changed since are left alone. The images and documents that the
+/// account has added are listed. If the command is interrupted, run it again.
+///
+/// Example: `flotilla undo --by robot:ci --since 2026-03-19T17:00Z`
+#[derive(Debug, clap::Args)]
+pub(super) struct Undo {
+    /// The account, such as alice or robot:ci; anonymous for clients without a login, or retention for the rules
+    #[arg(long, value_name = "ACCOUNT")]
+    by: String,
+
+    /// Changes from this date or time (UTC) on, or within a duration such as 2h
+    #[arg(long, value_name = "TIME", value_parser = input::time)]
+    since: String,
+
+    /// Only changes up to this time, or up to the end of this date
+    #[arg(long, value_name = "TIME", value_parser = input::end)]
+    until: Option<String>,
+
+    /// Only changes in these repositories, such as 'shop/**'. May be repeated
+    #[arg(long, value_name = "PATTERN", value_parser = input::repositories)]
+    repository: Vec<String>,
+
+    /// Also block the images that the account has pushed, except those that it only copied
+    #[arg(long)]
+    block: bool,
+
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+
+    /// Only show the plan
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+
+    #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+impl Undo {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        api::run(self.undo()).map(|()| ExitCode::SUCCESS)
+    }
+
+    async fn undo(&self) -> anyhow::Result<()> {
+        let (mut report, _) = self.send(None).await?;
+        say_answer(&report, false, text::plan)?;
+        report.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+        if self.dry_run || report.refusal.is_some() {
+            self.format.report(&report)?;
+            return report.refusal.map_or(Ok(()), |refusal| bail!("Nothing can be undone yet, because {refusal}"));
+        }
+        if !self.yes && (self.block || !report.is_empty()) {
+            let answer =
+                confirm::ask(if self.block { "Undo this, and block the images?" } else { "Undo this?" }, false).await?;
+            ensure!(answer.context("Nothing was changed: add --yes to undo this")?, "Nothing was changed");
+        }
+        report.applied = true;
+        if !report.is_empty() {
+            self.carry_out(&mut report).await?;
+        }
+        let blocked = self.offer_block(&report).await;
+        if let Some(Reversal { by, since, until }) = &report.reversal {
+            say(format_args!(
+                "To reverse the undo: flotilla undo --by {} --since {since} --until {until}",
+                escape::argument(by)
+            ));
+        }
+        self.format.report(&report)?;
+        blocked.context("the undo is done, but not all images are blocked: run this again")
+    }
+
+    /// Asks for a plan, or carries out the one with this revision.
+    async fn send(&self, revision: Option<u64>) -> anyhow::Result<(UndoReport, bool)> {
+        let body = UndoRequest {
+            by: self.by.clone(),
+            since: self.since.clone(),
+            until: self.until.clone(),
+            repositories: self.repository.clone(),
+            revision,
+            dry_run: revision.is_none(),
+        };
+        post(&self.node, "/api/v1/undo", |request| request.json(&body)).await
+    }
+
+    /// Turns the plan into the result. A repeated request only reports the rest, so its lists are of no use.
+    async fn carry_out(&self, report: &mut UndoReport) -> anyhow::Result<()> {
+        let (done, is_repeated) =
+            self.send(Some(report.revision)).await.context("the undo is not finished: run this again")?;
+        let known = BTreeSet::from_iter(report.conflicts.iter().map(|conflict| &conflict.name));
+        for conflict in done.conflicts.iter().filter(|conflict| !known.contains(&conflict.name)) {
+            say(format_args!("Left {} alone: {}", conflict.name, conflict.reason));
+        }
+        for warning in done.warnings {
+            if !report.warnings.contains(&warning) {
+                complain(format_args!("warning: {warning}"));
+                report.warnings.push(warning);
+            }
+        }
+        report.settle(done.conflicts);
+        report.reversal = done
+            .reversal
+            .map(|it| if is_repeated { Reversal { since: report.unchanged_since.clone(), ..it } } else { it });
+        say(format_args!("Done: {}.", text::summary(report)));
+        Ok(())
+    }
+
+    async fn offer_block(&self, report: &UndoReport) -> anyhow::Result<()> {
+        let own = report
+            .pushed
+            .iter()
+            .filter(|one| !one.is_copy && (one.kind != PushedKind::Attachment || !one.used_by.is_empty()));
+        let digests = Vec::from_iter(BTreeSet::from_iter(own.map(|one| one.digest)));
+        if digests.is_empty() {
+            return Ok(());
+        }
+        if !self.block
+            && (self.yes || confirm::ask("Block the images that the account has pushed?", false).await? != Some(true))
+        {
+            say("The images that the account has pushed stay. To block them, run this again with --block.");
+            return Ok(());
+        }
+        for some in digests.chunks(DIGESTS_MAX) {
+            self.write_block(some).await?;
+        }
+        say(format_args!(
+            "Blocked {}. Pods that run them are not stopped: `flotilla running` names them.",
+            counted(digests.len(), "manifest")
+        ));
+        Ok(())
+    }
+
+    async fn write_block(&self, digests: &[Digest]) -> anyhow::Result<()> {
+        // Every client that is refused reads this, so it names no account.
+        let reason = format!("pushed during an incident that began at {}", self.since);
+        let mut block = Block::new(&digests[0].to_string(), &reason, &digests.iter().copied().collect(), false);
+        // Named after all its digests, so that it never replaces a block with others.
+        let all = Vec::from_iter(digests.iter().flat_map(Digest::to_key));
+        block.name = format!("undo-{:.12}", Digest::of(flotilla_storage::Algorithm::Sha256, &all).hex().to_string());
+        let text = |current: Option<Block>| current.is_none().then(|| block.text());
+        match api::patiently(async || block::update(&self.node, &block.name, "", &text).await).await? {
+            Some(response) => tell_changes(&response.json().await?),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Restores a deleted repository.
+///
+/// # Errors
+/// It is not kept, or no node answers.
+pub(super) async fn restore(query: &Query, repository: &RepositoryName) -> anyhow::Result<()> {
+    let (report, _) =
+        post(&query.node, &format!("/api/v1/deleted-repositories/{repository}/restore"), |request| request).await?;
+    report.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+    query.show(&report, |report| {
+        if report.is_empty() {
+            return format!("{}Nothing was restored.", text::conflicts(report));
+        }
+        let (tags, manifests) = (counted(report.tags.len(), "tag"), counted(report.restored.len(), "manifest"));
+        format!("{}Restored {repository}, with {tags} and {manifests}.", text::conflicts(report))
+    })
+}
+
+/// Sends a request until a node has answered it. Also returns whether it was repeated.
+async fn post(
+    node: &Node,
+    path: &str,
+    fill: impl Fn(RequestBuilder) -> RequestBuilder,
+) -> anyhow::Result<(UndoReport, bool)> {
+    let mut attempts = 0;
+    let report = api::patiently(async || {
+        attempts += 1;
+        let response = node.open(Method::POST, path, |request| fill(request.timeout(api::LONG_LIMIT))).await;
+        let response = api::succeeded(response.map_err(Failure::Temporary)?).await?;
+        response.json().await.map_err(|error| Failure::Temporary(error.without_url().into()))
+    });
+    Ok((report.await.map_err(if_earlier_release)?, attempts > 1))
+}

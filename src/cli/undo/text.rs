@@ -1,0 +1,103 @@
+//! The plan of an undo, for people.
+
+use flotilla_storage::Digest;
+
+use crate::cli::output::{counted, table};
+use crate::image::ShortDigest;
+use crate::undo::{PushedKind, PushedManifest, UndoReport};
+
+/// The most rows in a list of changes, and in one of things that a person has to look at.
+const CHANGES_MAX: usize = 30;
+const FINDINGS_MAX: usize = 100;
+
+/// All parts of a plan, and a summary.
+pub(super) fn plan(report: &UndoReport) -> String {
+    let digest = |digest: Option<Digest>| digest.as_ref().map_or("deleted".to_owned(), ShortDigest::text_of);
+    let tags = report.tags.iter().map(|tag| {
+        let to = if tag.from == tag.to { "its earlier place in the order".to_owned() } else { digest(tag.to) };
+        [tag.name(), digest(tag.from), to]
+    });
+    let others = [(&report.repositories, "restored"), (&report.removed, "deleted"), (&report.restored, "restored")];
+    let others =
+        others.into_iter().flat_map(|(names, fate)| names.iter().map(|name| [shortened(name), fate.to_owned()]));
+    let documents = report.documents.iter().map(|one| {
+        let note = one.changed_since_by.as_ref().map(|other| format!("also takes back a later change by {other}"));
+        [one.document.clone(), one.command.clone(), note.unwrap_or_default()]
+    });
+    [
+        section(["tag", "now", "after the undo"], tags.collect(), CHANGES_MAX),
+        section(["repository or manifest", "after the undo"], others.collect(), CHANGES_MAX),
+        conflicts(report),
+        pushed(&report.pushed),
+        section(["changed document", "to roll it back", ""], documents.collect(), usize::MAX),
+        if report.is_empty() && !(report.conflicts.is_empty() && report.documents.is_empty()) {
+            "There is nothing else to undo.".to_owned()
+        } else if report.is_empty() {
+            "There is nothing to undo.".to_owned()
+        } else {
+            format!("Plan: {}.", summary(report))
+        },
+    ]
+    .concat()
+}
+
+/// What is left alone; empty if nothing is.
+pub(super) fn conflicts(report: &UndoReport) -> String {
+    section(
+        ["left alone", "why"],
+        report.conflicts.iter().map(|one| [shortened(&one.name), one.reason.clone()]).collect(),
+        FINDINGS_MAX,
+    )
+}
+
+/// How much changes, as in `3 tags put back, 1 tag deleted`.
+pub(super) fn summary(report: &UndoReport) -> String {
+    let deleted = report.tags.iter().filter(|tag| tag.to.is_none()).count();
+    let counts = [
+        (report.tags.len() - deleted, "tag", "put back"),
+        (deleted, "tag", "deleted"),
+        (report.restored.len(), "manifest", "restored"),
+        (report.removed.len(), "attachment", "deleted"),
+        (report.conflicts.len(), "change", "left alone"),
+    ];
+    let mut parts = Vec::from_iter(
+        counts
+            .iter()
+            .filter(|(count, ..)| *count > 0)
+            .map(|(count, what, fate)| format!("{} {fate}", counted(*count, what))),
+    );
+    match report.repositories.as_slice() {
+        [] => {}
+        [one] => parts.push(format!("the repository {one} restored")),
+        several => parts.push(format!("{} repositories restored", several.len())),
+    }
+    if parts.is_empty() { "no image changes".to_owned() } else { parts.join(", ") }
+}
+
+fn pushed(all: &[PushedManifest]) -> String {
+    let mut images = Vec::from_iter(all.iter().filter(|one| one.kind == PushedKind::Image || !one.used_by.is_empty()));
+    images.sort_by_key(|one| (one.used_by.is_empty(), one.tags.is_empty()));
+    let limit = images.iter().filter(|one| !one.used_by.is_empty()).count().clamp(CHANGES_MAX, FINDINGS_MAX);
+    let row = |one: &PushedManifest| {
+        let name = format!("{}@{}", one.repository, ShortDigest::text_of(&one.digest));
+        let note = if one.is_copy { "a copy, so it is not blocked" } else { "" };
+        [name, one.tags.join(", "), one.used_by.join(", "), note.to_owned()]
+    };
+    section(["pushed image", "keeps the tags", "used by", ""], images.into_iter().map(row).collect(), limit)
+}
+
+fn shortened(name: &str) -> String {
+    let parts = name.split_once('@').and_then(|(repository, digest)| Some((repository, digest.parse().ok()?)));
+    parts.map_or(name.to_owned(), |(repository, digest)| format!("{repository}@{}", ShortDigest::text_of(&digest)))
+}
+
+/// A table and an empty line; nothing if there are no rows.
+fn section<const N: usize>(heads: [&str; N], rows: Vec<[String; N]>, limit: usize) -> String {
+    let mut table = table(heads);
+    table.add_rows(rows.iter().take(limit));
+    match rows.len().saturating_sub(limit) {
+        _ if rows.is_empty() => String::new(),
+        0 => format!("{}\n\n", table.trim_fmt()),
+        more => format!("{}\n … and {more} more; --json lists all\n\n", table.trim_fmt()),
+    }
+}

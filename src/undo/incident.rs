@@ -1,0 +1,193 @@
+//! Which changes are to be taken back, and which tags and manifests they touched.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use flotilla_raft::rules::GlobMatcher;
+use flotilla_raft::{Change, Changed, Place, Registry, RepositoryName, Tag};
+use flotilla_storage::{Digest, StorageError};
+
+use crate::documents::access::ANONYMOUS;
+use crate::http::error::{Code, HttpError};
+
+/// How many changes, tags or repositories are read at a time.
+pub(super) const PAGE: usize = 1000;
+
+/// The most tags and manifests of one undo.
+const TOUCHED_MAX: usize = 250_000;
+
+/// The most other accounts that are named, for somebody who has misspelled one.
+const ACCOUNTS_MAX: usize = 20;
+
+/// The changes to take back.
+#[derive(Clone)]
+pub(crate) struct Incident {
+    /// Who made them; `None` for anybody. Then the plan leaves out documents and other accounts.
+    pub(crate) actor: Option<String>,
+    /// When, in milliseconds since the Unix epoch.
+    pub(crate) times_ms: RangeInclusive<u64>,
+    pub(crate) revisions: RangeInclusive<u64>,
+    /// Where; empty for everywhere.
+    pub(crate) repositories: Vec<GlobMatcher>,
+}
+
+impl Incident {
+    /// Whether a change in one of its repositories is part of it.
+    pub(super) fn includes(&self, revision: u64, time_ms: u64, actor: &str) -> bool {
+        self.revisions.contains(&revision)
+            && self.times_ms.contains(&time_ms)
+            && self.actor.as_ref().is_none_or(|own| own == actor)
+    }
+
+    pub(super) fn covers(&self, repository: &RepositoryName) -> bool {
+        self.repositories.is_empty() || self.repositories.iter().any(|pattern| pattern.is_match(repository.as_str()))
+    }
+}
+
+/// The name of an actor for people.
+pub(super) fn account(actor: &str) -> &str {
+    if actor.is_empty() { ANONYMOUS } else { actor }
+}
+
+/// What has happened to a manifest in a repository since an incident first touched it.
+#[derive(Default)]
+pub(super) struct Trail {
+    /// If the incident began by adding it: when.
+    pub(super) added_ms: Option<u64>,
+    /// When somebody else last added it.
+    pub(super) added_again_ms: Option<u64>,
+    /// Whether the incident has deleted it.
+    pub(super) was_deleted: bool,
+    /// Who has deleted it last, unless that was the incident.
+    pub(super) deleted_again_by: Option<String>,
+}
+
+impl Trail {
+    /// Whether the incident has brought it here. `time_ms` is that of its record, which an undo does not change.
+    pub(super) fn is_own(&self, time_ms: Option<u64>) -> bool {
+        self.added_ms.is_some() && (self.added_again_ms.is_none() || self.added_again_ms != time_ms)
+    }
+}
+
+/// What an incident has touched.
+#[derive(Default)]
+pub(super) struct Touched {
+    /// Tags, with the revision at which it last changed each.
+    pub(super) tags: BTreeMap<(RepositoryName, Tag), u64>,
+    pub(super) manifests: BTreeMap<(RepositoryName, Digest), Trail>,
+    /// For each manifest that it has added: the repositories that got it from then on, from anybody.
+    pub(super) spread: BTreeMap<Digest, BTreeSet<RepositoryName>>,
+    /// Some other accounts that made changes at the same time.
+    pub(super) others: BTreeSet<String>,
+    /// A repository that the account has changed, but that is not covered.
+    pub(super) elsewhere: Option<RepositoryName>,
+    /// Changes up to this revision are forgotten.
+    pub(super) floor: u64,
+    /// If the incident may have begun among those: the time of the first change that is known.
+    pub(super) known_since_ms: Option<u64>,
+}
+
+impl Touched {
+    /// Reads all changes since the beginning of an incident. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data, or 400 if there are too many.
+    pub(super) fn by(registry: &Registry, incident: &Incident) -> Result<Self, HttpError> {
+        let mut touched = Self::default();
+        let mut after = Place::after(revision_before(registry, incident)?);
+        loop {
+            let page = registry.changes(after, PAGE)?;
+            let is_last = page.len() < PAGE;
+            for (place, change) in page {
+                touched.add(incident, place.revision, change);
+                after = place;
+            }
+            if touched.tags.len() + touched.manifests.len() > TOUCHED_MAX {
+                let message = format!(
+                    "this concerns more than {TOUCHED_MAX} tags and manifests: take it back in parts with `flotilla undo`, by \
+                     --repository, or by --since and --until from the newest to the oldest"
+                );
+                return Err(HttpError::bad_request(Code::Unsupported, message));
+            }
+            if is_last {
+                touched.add_forgotten(registry, incident)?;
+                return Ok(touched);
+            }
+        }
+    }
+
+    fn add(&mut self, incident: &Incident, revision: u64, change: Change) {
+        let Change { what, repository, tag, digest, actor, time_ms, .. } = change;
+        let is_covered = incident.covers(&repository);
+        let is_included = is_covered && incident.includes(revision, time_ms, &actor);
+        if is_covered && !is_included && incident.times_ms.contains(&time_ms) && self.others.len() < ACCOUNTS_MAX {
+            self.others.insert(account(&actor).to_owned());
+        }
+        if !is_covered && incident.includes(revision, time_ms, &actor) {
+            self.elsewhere = Some(repository.clone());
+        }
+        if let Some(tag) = tag {
+            self.tags.extend(is_included.then_some(((repository, tag), revision)));
+            return;
+        }
+        let Some(digest) = digest else { return };
+        let (is_added, key) = (what == Changed::ManifestPut, (repository.clone(), digest));
+        if is_included {
+            let trail = self
+                .manifests
+                .entry(key)
+                .or_insert(Trail { added_ms: is_added.then_some(time_ms), ..Trail::default() });
+            trail.was_deleted |= !is_added;
+            trail.deleted_again_by = None;
+            if trail.added_ms.is_some() {
+                self.spread.entry(digest).or_default().insert(repository);
+            }
+        } else if let Some(trail) = self.manifests.get_mut(&key) {
+            if is_added { trail.added_again_ms = Some(time_ms) } else { trail.deleted_again_by = Some(actor) }
+        } else if let Some(repositories) = self.spread.get_mut(&digest).filter(|_| is_added) {
+            repositories.insert(repository);
+        }
+    }
+
+    /// Adds the tags that are still as the incident left them, although that change is forgotten.
+    fn add_forgotten(&mut self, registry: &Registry, incident: &Incident) -> Result<(), StorageError> {
+        let oldest = registry.changes(Place::default(), 1)?.pop();
+        // The floor of the history also rises when a manifest is collected, and that of the changes is not known at all levels.
+        let before_oldest =
+            oldest.as_ref().map_or(u64::MAX, |(place, _)| place.revision.saturating_sub(u64::from(place.number == 0)));
+        self.floor = registry.history_floor()?.min(before_oldest);
+        let known_ms = oldest.map_or(registry.last_change_ms(), |(_, change)| Ok(change.time_ms))?;
+        if self.floor == 0 || self.floor < *incident.revisions.start() || known_ms <= *incident.times_ms.start() {
+            return Ok(());
+        }
+        self.known_since_ms = Some(known_ms);
+        let mut page = registry.repositories(None, PAGE)?;
+        while let Some(last) = page.last().cloned() {
+            for repository in page.into_iter().filter(|repository| incident.covers(repository)) {
+                let mut tags = registry.tag_records(&repository, None, PAGE)?;
+                while let Some((last, _)) = tags.last().cloned().filter(|_| self.tags.len() < TOUCHED_MAX) {
+                    tags.retain(|(_, it)| {
+                        it.revision <= self.floor && incident.includes(it.revision, it.time_ms, &it.actor)
+                    });
+                    self.tags.extend(tags.into_iter().map(|(tag, it)| ((repository.clone(), tag), it.revision)));
+                    tags = registry.tag_records(&repository, Some(&last), PAGE)?;
+                }
+            }
+            page = registry.repositories(Some(last.as_str()), PAGE)?;
+        }
+        Ok(())
+    }
+}
+
+/// A revision after which all changes of an incident follow. The clock of the state never goes back.
+fn revision_before(registry: &Registry, incident: &Incident) -> Result<u64, StorageError> {
+    let (mut low, mut high) = (incident.revisions.start().saturating_sub(1), *incident.revisions.end());
+    while low < high {
+        let middle = low + (high - low) / 2;
+        match registry.changes(Place::after(middle), 1)?.pop() {
+            Some((_, next)) if next.time_ms < *incident.times_ms.start() => low = middle + 1,
+            _ => high = middle,
+        }
+    }
+    Ok(low)
+}

@@ -1,0 +1,141 @@
+//! What operators are told about an undo.
+
+use std::collections::BTreeSet;
+
+use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// What an undo would change, or has changed.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct UndoReport {
+    /// The last revision whose changes are taken back.
+    pub(crate) revision: u64,
+    /// Since when nothing had changed when the plan was made, in RFC 3339 format.
+    pub(crate) unchanged_since: String,
+    /// False for a dry run.
+    pub(crate) applied: bool,
+    pub(crate) tags: Vec<RevertedTag>,
+    /// The deleted manifests that return, as `REPOSITORY@DIGEST`.
+    pub(crate) restored: Vec<String>,
+    /// The attachments that are deleted, as `REPOSITORY@DIGEST`.
+    pub(crate) removed: Vec<String>,
+    /// The deleted repositories that return.
+    pub(crate) repositories: Vec<String>,
+    /// What is left alone.
+    pub(crate) conflicts: Vec<UndoConflict>,
+    /// The manifests that the account has pushed.
+    pub(crate) pushed: Vec<PushedManifest>,
+    /// The documents that it has changed. They stay as they are.
+    pub(crate) documents: Vec<TouchedDocument>,
+    pub(crate) warnings: Vec<String>,
+    /// Why the plan cannot be carried out; null if it can.
+    pub(crate) refusal: Option<String>,
+    /// What to ask for to undo this undo; null for a dry run.
+    pub(crate) reversal: Option<Reversal>,
+}
+
+/// A tag that returns to an earlier version. If both digests are the same, only its place in the order of pushes changes.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RevertedTag {
+    #[schema(value_type = String)]
+    pub(crate) repository: RepositoryName,
+    #[schema(value_type = String)]
+    pub(crate) tag: Tag,
+    /// Its manifest before the undo; null if it did not exist.
+    #[schema(value_type = Option<String>)]
+    pub(crate) from: Option<Digest>,
+    /// Its manifest after the undo; null if it is deleted.
+    #[schema(value_type = Option<String>)]
+    pub(crate) to: Option<Digest>,
+}
+
+/// A change that is not taken back.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct UndoConflict {
+    /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+    pub(crate) name: String,
+    pub(crate) reason: String,
+}
+
+/// A manifest that the account has added to a repository.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct PushedManifest {
+    #[schema(value_type = String)]
+    pub(crate) repository: RepositoryName,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+    pub(crate) kind: PushedKind,
+    /// Whether another repository had it before. A block would stop it there as well.
+    pub(crate) is_copy: bool,
+    /// Some of the tags that still point at it after the undo; as `REPOSITORY:TAG` where somebody else has copied it.
+    pub(crate) tags: Vec<String>,
+    /// Where it runs.
+    pub(crate) used_by: Vec<String>,
+}
+
+/// What a pushed manifest is: an image, a part of an index that was pushed as well, or a signature or another attachment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum PushedKind {
+    Image,
+    Part,
+    Attachment,
+}
+
+/// A document that the account has changed.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TouchedDocument {
+    pub(crate) document: String,
+    /// The command that returns it to what it was before.
+    pub(crate) command: String,
+    /// Somebody else who has changed it since, and whose change that command would take back as well.
+    pub(crate) changed_since_by: Option<String>,
+}
+
+/// The account and the time of an undo.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Reversal {
+    pub(crate) by: String,
+    pub(crate) since: String,
+    pub(crate) until: String,
+}
+
+impl RevertedTag {
+    /// `REPOSITORY:TAG`
+    pub(crate) fn name(&self) -> String {
+        format!("{}:{}", self.repository, self.tag)
+    }
+}
+
+impl UndoReport {
+    /// Whether it changes nothing.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tags.is_empty() && self.restored.is_empty() && self.removed.is_empty() && self.repositories.is_empty()
+    }
+
+    /// Turns a plan into a result: everything was done but these.
+    pub(crate) fn settle(&mut self, conflicts: Vec<UndoConflict>) {
+        let names = BTreeSet::from_iter(conflicts.iter().map(|conflict| &conflict.name));
+        self.tags.retain(|tag| !names.contains(&tag.name()));
+        self.restored.retain(|name| !names.contains(name));
+        self.removed.retain(|name| !names.contains(name));
+        self.conflicts = conflicts;
+        self.applied = true;
+    }
+
+    /// For a plan that was made right after an undo: everything that this has not achieved.
+    pub(super) fn into_conflicts(mut self) -> Vec<UndoConflict> {
+        let incomplete = self
+            .tags
+            .iter()
+            .map(RevertedTag::name)
+            .chain(self.restored)
+            .map(|name| (name, "a part of its image is no longer kept"));
+        let needed = self.removed.into_iter().map(|name| (name, "a tag or an index names it"));
+        self.conflicts
+            .extend(incomplete.chain(needed).map(|(name, reason)| UndoConflict { name, reason: reason.to_owned() }));
+        self.conflicts
+    }
+}
