@@ -34,6 +34,7 @@ pub mod reports;
 pub mod scenarios;
 pub mod signing;
 pub mod tools;
+mod undo;
 pub mod wait;
 pub mod webhooks;
 pub mod workload;

@@ -62,6 +62,8 @@ pub(super) struct Documents {
     pub(super) collects_untagged: bool,
     pub(super) has_immutable_tags: bool,
     pub(super) has_signer: bool,
+    /// The second Kubernetes cluster has a document.
+    pub(super) expects_remote: bool,
     pub(super) policy: Policy,
 }
 
@@ -71,6 +73,7 @@ impl Documents {
         collects_untagged: false,
         has_immutable_tags: false,
         has_signer: false,
+        expects_remote: false,
         policy: Policy::Off,
     };
 
@@ -109,7 +112,12 @@ impl Documents {
     /// These documents after `import --everything` of a backup with those, which deletes none.
     pub(super) fn after_import(&self, backup: &Self) -> Self {
         let policy = if backup.policy == Policy::Off { self.policy } else { backup.policy };
-        Self { has_signer: self.has_signer || backup.has_signer, policy, ..backup.clone() }
+        Self {
+            has_signer: self.has_signer || backup.has_signer,
+            expects_remote: self.expects_remote || backup.expects_remote,
+            policy,
+            ..backup.clone()
+        }
     }
 
     pub(super) fn settings(&self, upstream_url: &str) -> Value {

@@ -9,7 +9,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::documents::{Clause, Policy, Retention, Switch};
 use super::names::{Architecture, FAMILIES, Layout, Manifest, RELEASES, Reference, Repository, Shape, Tag};
-use super::operation::{Operation, Scope};
+use super::operation::{Actor, Operation, RemoteState, Scope};
 
 const STEPS: usize = 50;
 
@@ -17,7 +17,7 @@ const STEPS: usize = 50;
 type Move = fn(&mut Generator);
 
 /// The features, each with its moves and their weights. Every sequence has the first.
-const FEATURES: [&[(u32, Move)]; 7] = [
+const FEATURES: [&[(u32, Move)]; 9] = [
     &[
         (8, Generator::push),
         (4, Generator::pull),
@@ -31,6 +31,8 @@ const FEATURES: [&[(u32, Move)]; 7] = [
     &[(2, Generator::rules), (4, Generator::clean_up), (2, Generator::evict)],
     &[(4, Generator::backup), (1, Generator::restore)],
     &[(5, Generator::promote)],
+    &[(4, Generator::undo), (1, Generator::undo_retention), (2, Generator::delete_repository)],
+    &[(3, Generator::start_remote), (1, Generator::remote)],
 ];
 
 const SHAPES: [Shape; 7] =
@@ -150,10 +152,13 @@ impl Generator {
     }
 
     fn stop(&mut self) {
-        let name =
-            self.recent(
-                |step| if let Operation::Start(name) | Operation::Bypass(name) = step { Some(*name) } else { None },
-            );
+        let name = self.recent(|step| {
+            if let Operation::Start(name) | Operation::StartRemote(name) | Operation::Bypass(name) = step {
+                Some(*name)
+            } else {
+                None
+            }
+        });
         self.steps.extend(name.map(Operation::Stop));
     }
 
@@ -228,6 +233,74 @@ impl Generator {
 
     fn restore(&mut self) {
         self.steps.push(Operation::Restore);
+    }
+
+    fn undo(&mut self) {
+        if self.chance(0.3) {
+            let attached = self.recent(|step| match step {
+                Operation::Push(repository, _, one) if one.layout.is_some() => Some((*repository, *one)),
+                _ => None,
+            });
+            self.steps.extend(attached.map(|(repository, one)| Operation::Delete(repository, one)));
+            self.remove();
+        }
+        let steps = self.one_of(&[1, 2, 3, 5, 8, 20]);
+        let spared = if self.chance(0.3) { self.random.random_range(0..steps) } else { 0 };
+        self.steps.push(Operation::Undo { by: Actor::Client, steps, spared });
+        if self.chance(0.3) {
+            self.steps.push(Operation::Reverse);
+        }
+    }
+
+    fn undo_retention(&mut self) {
+        let start = self.steps.len();
+        let rule = self.retention();
+        self.steps.push(rule);
+        self.clean_up();
+        if self.chance(0.7) {
+            self.steps.push(Operation::Retention(None));
+        }
+        self.steps.push(Operation::Undo { by: Actor::Retention, steps: self.steps.len() - start, spared: 0 });
+    }
+
+    fn delete_repository(&mut self) {
+        let (repository, ..) = self.pushed();
+        if repository.is_cached() {
+            return;
+        }
+        if self.chance(0.9) {
+            self.steps.push(Operation::DeleteRepository(repository));
+        }
+        for _ in 0..self.one_of(&[0, 1, 2]) {
+            let next = self.one_of::<Move>(&[Self::push, Self::clean_up, Self::backup, Self::start]);
+            next(self);
+        }
+        if self.chance(0.2) {
+            self.steps.push(Operation::EraseRepository(repository));
+        }
+        if self.chance(0.7) {
+            self.steps.push(Operation::RestoreRepository(repository));
+        }
+    }
+
+    fn start_remote(&mut self) {
+        let state = self.last(|step| if let Operation::Remote(state) = step { Some(*state) } else { None });
+        if state != Some(RemoteState::On) {
+            self.steps.push(Operation::Remote(RemoteState::On));
+        }
+        let name = self.name();
+        self.steps.push(Operation::StartRemote(name));
+        if self.chance(0.3) {
+            let step = self.one_of(&[Operation::Retain, Operation::Collect]);
+            self.steps.push(step);
+        }
+    }
+
+    fn remote(&mut self) {
+        if self.steps.contains(&Operation::Remote(RemoteState::On)) {
+            let state = self.one_of(&[RemoteState::Off, RemoteState::Off, RemoteState::Retired]);
+            self.steps.push(Operation::Remote(state));
+        }
     }
 
     /// A name for something that was pushed, in any of the three forms.

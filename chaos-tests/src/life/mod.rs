@@ -1,5 +1,5 @@
-//! The whole life of images: generated sequences of pushes, signatures, pulls through the cache, pods, blocks, retention and
-//! backups, against real nodes. Features that work alone often fail in pairs, and nobody writes a test for every pair.
+//! The whole life of images: generated sequences of pushes, signatures, pulls through the cache, pods, blocks, retention, undos
+//! and backups, against real nodes. Features that work alone often fail in pairs, and nobody writes a test for every pair.
 //!
 //! Trace: `generator` turns a seed into `operation`s → `steps` performs each in the `world`, and shows the `model` the new
 //! `inventory` → `rules` compare the states before and after, and `probes` ask further questions → `shrink` shortens a sequence
@@ -9,11 +9,13 @@ mod content;
 mod documents;
 mod generator;
 mod inventory;
+mod journal;
 mod model;
 mod names;
 mod observed;
 mod operation;
 mod probes;
+mod remote;
 mod rules;
 mod shrink;
 mod stand_ins;

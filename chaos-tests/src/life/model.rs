@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::documents::{Clause, Documents, Hours, KEEP};
 use super::inventory::{Inventory, Place};
+use super::journal::{Journal, JournalStep};
 use super::names::{Blob, Layout, Manifest, Reference, Repository, Tag};
+use super::operation::Operation;
+use crate::undo::Reversal;
 
 #[derive(Clone, Debug)]
 pub(super) struct Model {
@@ -16,6 +19,8 @@ pub(super) struct Model {
     pub(super) documents: Documents,
     pub(super) upstream: Upstream,
     pub(super) pods: Vec<Pod>,
+    /// The reporter of the second cluster runs.
+    pub(super) is_remote_on: bool,
     /// All that each tag has ever named, here or at the upstream.
     pub(super) named: BTreeSet<(Repository, Tag, Manifest)>,
     /// The tags that named a manifest while it was blocked, or within `history` before.
@@ -31,6 +36,8 @@ pub(super) struct Past {
     /// Pulls are recorded since then at the latest.
     pub(super) first_retention: Option<Hours>,
     pub(super) moved: BTreeMap<(Repository, Tag), Hours>,
+    /// The hour of each time of a push that was listed. An undo gives a tag its former time.
+    pub(super) push_hours: BTreeMap<String, Hours>,
     /// The versions of each tag, the oldest first.
     pub(super) versions: BTreeMap<(Repository, Tag), Vec<Version>>,
     pub(super) arrived: BTreeMap<Place, Hours>,
@@ -41,6 +48,12 @@ pub(super) struct Past {
     pub(super) pulled: BTreeMap<Place, Hours>,
     /// Also pulls that were refused, which may or may not count.
     pub(super) requested: BTreeMap<Place, Hours>,
+    pub(super) journal: Journal,
+    /// The step of the last undo that changed something, and how to undo it.
+    pub(super) last_undo: Option<(usize, Reversal)>,
+    /// What was deleted with its repository, and has not come back.
+    pub(super) withheld: BTreeSet<Place>,
+    pub(super) withheld_blobs: BTreeSet<(Repository, Blob)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +79,8 @@ pub(super) struct Pod {
     pub(super) spec: Reference,
     /// Nothing if the pull failed.
     pub(super) runs: Option<Manifest>,
+    /// It is in the second cluster.
+    pub(super) is_remote: bool,
 }
 
 impl Upstream {
@@ -96,15 +111,31 @@ impl Model {
             documents: Documents::NONE,
             upstream: Upstream::default(),
             pods: Vec::new(),
+            is_remote_on: false,
             named: BTreeSet::new(),
             barred: BTreeSet::new(),
             past: Past::default(),
         }
     }
 
+    /// Records that a step begins.
+    pub(super) fn begin(&mut self, operation: &Operation, began_ms: u64) {
+        self.past.journal.steps.push(JournalStep { operation: operation.clone(), hour: self.now, began_ms });
+    }
+
+    /// Whether retention must wait for the second cluster.
+    pub(super) fn is_paused(&self) -> bool {
+        self.documents.expects_remote && !self.is_remote_on
+    }
+
     /// Records what the registry holds now.
     pub(super) fn observe(&mut self, held: Inventory) {
         let (now, past, blocked) = (self.now, &mut self.past, held.blocked());
+        past.journal.record(&self.held, &held);
+        past.withheld.retain(|place| !held.manifests.contains(place));
+        past.withheld_blobs.retain(|(repository, blob)| {
+            !held.manifests.iter().any(|(of, manifest)| of == repository && manifest.blobs().contains(blob))
+        });
         for (&(repository, tag), tagged) in &held.tags {
             let (manifest, revision) = (tagged.manifest, tagged.revision);
             let versions = past.versions.entry((repository, tag)).or_default();
@@ -113,7 +144,8 @@ impl Model {
                 None => versions.push(Version { manifest, revision, since: now, until: now }),
             }
             if self.held.tags.get(&(repository, tag)) != Some(tagged) {
-                past.moved.insert((repository, tag), now);
+                let hour = tagged.pushed.clone().map_or(now, |time| *past.push_hours.entry(time).or_insert(now));
+                past.moved.insert((repository, tag), hour);
             }
             past.tagged.insert((repository, manifest), now);
             self.named.insert((repository, tag, manifest));

@@ -17,6 +17,25 @@ words! {
     }
 }
 
+words! {
+    /// An account, as `flotilla undo --by` names it.
+    Actor {
+        Client = "anonymous",
+        Retention = "retention",
+    }
+}
+
+words! {
+    /// What becomes of the second Kubernetes cluster.
+    RemoteState {
+        /// It is expected, and its reporter runs.
+        On = "on",
+        /// It is silent, and its pods do not change.
+        Off = "off",
+        Retired = "retired",
+    }
+}
+
 /// One step. If it does not apply, such as deleting a tag that does not exist, it changes nothing.
 ///
 /// For a cached repository, `push`, `untag` and `delete` happen at its upstream.
@@ -70,6 +89,39 @@ pub(super) enum Operation {
     Import,
     /// `restore`: exports, imports into an empty registry, and continues there.
     Restore,
+    /// `undo anonymous 5` takes back what the account did in the last five steps. `undo anonymous 5 but 2` spares the last two.
+    Undo { by: Actor, steps: usize, spared: usize },
+    /// `reverse`: undoes the last undo.
+    Reverse,
+    /// `delete-repository team/app`. Cached repositories are not deleted.
+    DeleteRepository(Repository),
+    /// `erase-repository team/app`
+    EraseRepository(Repository),
+    /// `restore-repository team/app`
+    RestoreRepository(Repository),
+    /// `remote on`
+    Remote(RemoteState),
+    /// `start-remote team/app:v1`: as `start`, in the second cluster if that is on.
+    StartRemote(Reference),
+}
+
+impl Operation {
+    /// The account under which its changes are recorded.
+    pub(super) fn actor(&self) -> Actor {
+        if matches!(self, Self::Retain | Self::Collect) { Actor::Retention } else { Actor::Client }
+    }
+
+    pub(super) fn is_undo(&self) -> bool {
+        matches!(self, Self::Undo { .. } | Self::Reverse | Self::RestoreRepository(_))
+    }
+
+    /// The repository that it deletes or erases.
+    pub(super) fn deleted_repository(&self) -> Option<Repository> {
+        match *self {
+            Self::DeleteRepository(repository) | Self::EraseRepository(repository) => Some(repository),
+            _ => None,
+        }
+    }
 }
 
 /// Reads a sequence. Empty lines and those that begin with `#` are skipped.
@@ -115,6 +167,14 @@ impl fmt::Display for Operation {
             Self::Export => "export".to_owned(),
             Self::Import => "import".to_owned(),
             Self::Restore => "restore".to_owned(),
+            Self::Undo { by, steps, spared: 0 } => format!("undo {by} {steps}"),
+            Self::Undo { by, steps, spared } => format!("undo {by} {steps} but {spared}"),
+            Self::Reverse => "reverse".to_owned(),
+            Self::DeleteRepository(repository) => format!("delete-repository {repository}"),
+            Self::EraseRepository(repository) => format!("erase-repository {repository}"),
+            Self::RestoreRepository(repository) => format!("restore-repository {repository}"),
+            Self::Remote(state) => format!("remote {state}"),
+            Self::StartRemote(reference) => format!("start-remote {reference:?}"),
         };
         formatter.write_str(&text)
     }
@@ -162,6 +222,16 @@ impl FromStr for Operation {
             ["export"] => Self::Export,
             ["import"] => Self::Import,
             ["restore"] => Self::Restore,
+            ["undo", by, steps] => Self::Undo { by: by.parse()?, steps: steps.parse()?, spared: 0 },
+            ["undo", by, steps, "but", spared] => {
+                Self::Undo { by: by.parse()?, steps: steps.parse()?, spared: spared.parse()? }
+            }
+            ["reverse"] => Self::Reverse,
+            ["delete-repository", repository] => Self::DeleteRepository(repository.parse()?),
+            ["erase-repository", repository] => Self::EraseRepository(repository.parse()?),
+            ["restore-repository", repository] => Self::RestoreRepository(repository.parse()?),
+            ["remote", state] => Self::Remote(state.parse()?),
+            ["start-remote", reference] => Self::StartRemote(reference.parse()?),
             _ => bail!("unknown operation"),
         })
     }

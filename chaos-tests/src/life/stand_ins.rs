@@ -132,6 +132,9 @@ impl StandIn<Vec<Pod>> {
                 "/api/v1/nodes" => {
                     vec![json!({"metadata": {"labels": {"kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}}})]
                 }
+                "/api/v1/namespaces/kube-system" => {
+                    return Some(found(&Piece::new(JSON, json!({"metadata": {"uid": "life"}}))));
+                }
                 _ if path.contains("webhookconfigurations") => return Some(not_found()),
                 _ => Vec::new(),
             };

@@ -11,8 +11,8 @@ use super::inventory::{Inventory, Listing};
 use super::model::{Model, Past, Pod};
 use super::names::{Architecture, Manifest, Reference, Repository, Tag};
 use super::observed::Life;
-use super::operation::{Operation, Scope};
-use super::probes::{blocked, forecasts, promoted, served};
+use super::operation::{Actor, Operation, Scope};
+use super::probes::{blocked, forecasts, promoted, served, undo, withheld};
 use super::rules::{self, Rule, restored};
 use super::stand_ins::FILLER;
 use super::world::{Review, World};
@@ -31,15 +31,24 @@ impl Life {
     /// Performs an operation, and checks all rules.
     pub(super) async fn step(&mut self, operation: &Operation) -> Result<()> {
         self.steps += 1;
+        // Retention has to ask for a new report by itself.
+        if self.world.has_unreported_pod && operation.actor() != Actor::Retention {
+            self.world.report().await?;
+        }
+        self.model.begin(operation, self.world.next_millisecond().await?);
         let before = self.model.clone();
         self.perform(operation).await?;
         let client = &self.world.registry.client;
         let mut held = Inventory::read(client, &self.model.held).await?;
-        if matches!(operation, Operation::Collect | Operation::Evict | Operation::Delete(..)) {
+        if matches!(operation, Operation::Collect | Operation::Evict | Operation::Delete(..))
+            || operation.is_undo()
+            || operation.deleted_repository().is_some()
+        {
             held.verify_blobs(client).await?;
         }
         self.model.observe(held);
         rules::check(&before, operation, &self.model)?;
+        withheld::try_everything(self, operation).await.context(Rule::Withheld)?;
         if !self.model.held.blocks.is_empty() {
             blocked::try_every_name(self).await.context(Rule::Blocked)?;
             // These requests can make a cached tag follow its upstream.
@@ -63,15 +72,24 @@ impl Life {
                 self.switch_upstream(is_on);
                 Ok(())
             }
-            Operation::Start(name) => self.start_pod(name).await,
+            Operation::Start(name) => self.start_pod(name, false).await,
+            Operation::StartRemote(name) if self.model.is_remote_on => self.start_pod(name, true).await,
+            Operation::StartRemote(_) => Ok(()),
+            Operation::Remote(state) => self.switch_remote(state).await,
             Operation::Bypass(name) => {
-                let pod = self.model.upstream.resolve(name).map(|runs| Pod { name, spec: name, runs: Some(runs) });
+                let pod = self.model.upstream.resolve(name).map(|runs| Pod {
+                    name,
+                    spec: name,
+                    runs: Some(runs),
+                    is_remote: false,
+                });
                 self.model.pods.extend(pod);
                 self.world.set_pods(&self.model.pods).await
             }
             Operation::Stop(name) => {
-                self.model.pods.retain(|pod| pod.name != name);
-                self.world.set_pods(&self.model.pods).await
+                self.model.pods.retain(|pod| pod.name != name || (pod.is_remote && !self.model.is_remote_on));
+                self.world.set_pods(&self.model.pods).await?;
+                self.world.report().await
             }
             Operation::Running => forecasts::running(self).await,
             Operation::Fetch => served::fetch(self).await,
@@ -116,6 +134,15 @@ impl Life {
             Operation::Export => self.export().await.map(drop).context(Rule::Restored),
             Operation::Import => self.import().await.context(Rule::Restored),
             Operation::Restore => self.restore().await.context(Rule::Restored),
+            Operation::Undo { by, steps, spared } => undo::recent(self, by, steps, spared).await,
+            Operation::Reverse => undo::reverse(self).await,
+            Operation::DeleteRepository(name) => {
+                withheld::delete_repository(self, name, false).await.context(Rule::Withheld)
+            }
+            Operation::EraseRepository(name) => {
+                withheld::delete_repository(self, name, true).await.context(Rule::Withheld)
+            }
+            Operation::RestoreRepository(name) => undo::restore_repository(self, name).await,
         }
     }
 
@@ -173,7 +200,8 @@ impl Life {
         let headers = [("content-type", "application/json")];
         let reply = self.world.registry.client.send(Method::POST, &path, &headers, body.into()).await?;
         let is_promised = model.is_within(Some(&version.since), model.documents.history())
-            && model.held.keeps((repository, version.manifest));
+            && model.held.keeps((repository, version.manifest))
+            && !model.past.withheld.contains(&(repository, version.manifest));
         let reply = reply.expect(if is_promised { &[200] } else { &[200, 404, 410] }).context(Rule::Protected)?;
         if reply.status == 200 {
             self.look().await?;
@@ -182,11 +210,12 @@ impl Life {
         Ok(())
     }
 
-    async fn start_pod(&mut self, name: Reference) -> Result<()> {
+    async fn start_pod(&mut self, name: Reference, is_remote: bool) -> Result<()> {
         let Review { spec, refusal: None } = forecasts::explain(self, name).await? else { return Ok(()) };
         let pull = served::pull(self, spec, Architecture::Amd64).await?;
         let runs = pull.served.first().copied().filter(|_| pull.failure.is_none());
-        self.model.pods.push(Pod { name, spec, runs });
+        self.model.pods.push(Pod { name, spec, runs, is_remote });
+        self.world.has_unreported_pod = is_remote;
         self.world.set_pods(&self.model.pods).await
     }
 
@@ -230,12 +259,14 @@ impl Life {
         retention["quotas"] = json!([{"repositories": "hub/**", "limit": limit}]);
         self.world.registry.client.apply(&retention.to_string()).await?;
         self.world.registry.plan_retention().await?;
+        // Eviction spares what was pulled since the last report.
+        self.world.report().await?;
         self.pull_filler(size_bytes).await.context(Rule::Deleted)?;
         self.apply_rules().await?;
         self.world
             .registry
             .client
-            .delete(&format!("/api/v1/repositories/hub/{FILLER}"))
+            .delete(&format!("/api/v1/repositories/hub/{FILLER}?erase=true"))
             .await?
             .expect(&[200, 202, 204])?;
         Ok(())
@@ -314,6 +345,6 @@ impl Life {
         self.model.held = Inventory::default();
         self.model.observe(held);
         self.switch_upstream(was_on);
-        Ok(())
+        self.reconnect_remote().await
     }
 }

@@ -1,17 +1,17 @@
 //! The real things: a cluster, its upstream and its Kubernetes, and how clients, operators and the API server talk to it.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::model::{Pod, Upstream};
 use super::names::{Architecture, Manifest, Reference, Repository, Tag};
@@ -19,6 +19,7 @@ use super::stand_ins::{Served, StandIn};
 use crate::client::{Client, Reply, Way};
 use crate::cluster::{Cluster, Options, binary};
 use crate::image::sha256;
+use crate::process::Process;
 use crate::webhooks::{ApiServer, Hook, pod};
 
 /// The shortest `fresh_for` that the settings accept, and a little more. Nodes measure it with a clock that cannot be set.
@@ -26,10 +27,17 @@ const FRESH_FOR: Duration = Duration::from_millis(1100);
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 
+/// The name of the second Kubernetes cluster.
+pub(super) const REMOTE: &str = "remote";
+
 pub(super) struct World {
     pub(super) registry: Registry,
     pub(super) upstream: StandIn<Served>,
     kubernetes: StandIn<Vec<Pod>>,
+    remote: StandIn<Vec<Pod>>,
+    reporter: Option<Process>,
+    /// The second cluster has a pod that it may not have reported yet.
+    pub(super) has_unreported_pod: bool,
     folder: TempDir,
     nodes: usize,
     /// How far the clocks of the nodes are ahead.
@@ -78,11 +86,16 @@ impl World {
         let folder = tempfile::Builder::new().prefix("flotilla-life-").tempdir()?;
         let kubeconfig = folder.path().join("kubeconfig");
         fs::write(&kubeconfig, kubernetes.kubeconfig().to_string())?;
+        let remote = StandIn::kubernetes().await?;
+        fs::write(folder.path().join(REMOTE), remote.kubeconfig().to_string())?;
         let registry = Registry::start(nodes, kubeconfig).await?;
         Ok(Self {
             registry,
             upstream,
             kubernetes,
+            remote,
+            reporter: None,
+            has_unreported_pod: false,
             folder,
             nodes,
             ahead: Duration::ZERO,
@@ -103,7 +116,41 @@ impl World {
         // A pull is recorded with the time of the next report, which must not be days later.
         self.registry.plan_retention().await?;
         self.ahead += time;
-        self.registry.set_clocks(self.ahead)
+        self.registry.set_clocks(self.ahead)?;
+        self.report().await
+    }
+
+    /// Waits for the next millisecond on the clock of the nodes, and returns it.
+    pub(super) async fn next_millisecond(&self) -> Result<u64> {
+        sleep(Duration::from_millis(1)).await;
+        Ok((UNIX_EPOCH.elapsed()? + self.ahead).as_millis().try_into()?)
+    }
+
+    /// Starts the reporter of the second cluster, in place of one that runs.
+    pub(super) fn start_reporter(&mut self) -> Result<()> {
+        let cluster = &self.registry.cluster;
+        let log = File::options().create(true).append(true).open(cluster.folder().join("reporter.log"))?;
+        let mut command = std::process::Command::new(binary()?);
+        command.args(["reporter", "run", "--cluster", REMOTE, "--kubeconfig"]).arg(self.folder.path().join(REMOTE));
+        command.env("FLOTILLA_URL", cluster.urls().join(",")).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        self.reporter = Some(Process::start(command)?);
+        Ok(())
+    }
+
+    pub(super) fn stop_reporter(&mut self) {
+        self.reporter = None;
+    }
+
+    /// Sends the report that the second cluster would send within minutes, if it is on.
+    pub(super) async fn report(&mut self) -> Result<()> {
+        if self.reporter.is_some() {
+            let kubeconfig = self.folder.path().join(REMOTE).display().to_string();
+            self.registry
+                .run(&["reporter", "run", "--cluster", REMOTE, "--kubeconfig", &kubeconfig, "--once"], "")
+                .await?;
+        }
+        self.has_unreported_pod = false;
+        Ok(())
     }
 
     /// Where the backups of the current registry are. An archive belongs to one cluster.
@@ -117,7 +164,9 @@ impl World {
     }
 
     pub(super) async fn set_pods(&self, pods: &[Pod]) -> Result<()> {
-        *self.kubernetes.state.lock() = pods.to_vec();
+        let (remote, local) = pods.iter().partition(|pod| pod.is_remote);
+        *self.remote.state.lock() = remote;
+        *self.kubernetes.state.lock() = local;
         self.registry.plan_retention().await
     }
 

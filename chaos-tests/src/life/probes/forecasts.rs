@@ -11,7 +11,7 @@ use crate::life::names::{Architecture, Manifest, Reference, Repository, Tag};
 use crate::life::observed::Life;
 use crate::life::operation::Scope;
 use crate::life::rules::Rule;
-use crate::life::world::Review;
+use crate::life::world::{REMOTE, Review};
 
 /// Fails with [`Rule::Forecast`]. The requests around a comparison check other rules.
 macro_rules! agree {
@@ -37,6 +37,7 @@ struct Running {
 #[derive(Debug, Deserialize)]
 struct RunningImage {
     image: String,
+    cluster: Option<String>,
     would_start: bool,
     missing: Option<String>,
     refusal: Option<String>,
@@ -82,10 +83,10 @@ pub(in crate::life) async fn running(life: &mut Life) -> Result<()> {
     let was_on = !life.model.upstream.is_off;
     life.switch_upstream(false);
     let Running { images } = life.world.registry.ask(&["running", "--mirrored", UPSTREAM]).await?;
-    let names = names_in_pods(life);
+    let names: BTreeSet<_> = life.model.pods.iter().map(|pod| (pod.spec, pod.is_remote.then_some(REMOTE))).collect();
     agree!(images.len() == names.len(), "pods have {names:?}, but the list has {images:?}");
-    for name in names {
-        let listed = images.iter().find(|listed| listed.image == name.in_pod());
+    for (name, cluster) in names {
+        let listed = images.iter().find(|listed| listed.image == name.in_pod() && listed.cluster.as_deref() == cluster);
         let RunningImage { would_start, missing, refusal, .. } =
             listed.context("an image is not listed").context(Rule::Forecast)?;
         let review = life.review(name).await?;
@@ -125,17 +126,28 @@ pub(in crate::life) async fn change(
     Ok(())
 }
 
+/// The tags that the retention rules would delete.
+pub(super) async fn planned_tags(life: &Life) -> Result<BTreeSet<(Repository, Tag)>> {
+    let plan: RetentionPlan = life.world.registry.ask(&["retention", "plan"]).await?;
+    plan.tags.iter().map(|one| Ok((one.repository.parse::<Repository>()?, Tag::with_text(&one.tag)?))).collect()
+}
+
 /// Plans and runs the retention rules.
 pub(in crate::life) async fn retention(life: &mut Life) -> Result<()> {
-    let plan: RetentionPlan = life.world.registry.ask(&["retention", "plan"]).await?;
-    let planned = plan.tags.iter().map(|one| Ok((one.repository.parse::<Repository>()?, Tag::with_text(&one.tag)?)));
-    let planned = planned.collect::<Result<BTreeSet<_>>>()?;
+    let planned = planned_tags(life).await?;
     life.look().await?;
     let mut deleted: BTreeSet<_> = life.model.held.tags.keys().copied().collect();
-    life.world.registry.run(&["retention", "run"], "").await?;
+    let ended = life.world.registry.command(&["retention", "run"], "").await?;
+    if life.model.is_paused() {
+        let names_cluster = ended.status == Some(4) && ended.err.contains(REMOTE);
+        agree!(names_cluster || (planned.is_empty() && ended.status == Some(0)), "a cluster is silent, but: {ended:?}");
+        return Ok(());
+    }
+    ensure!(ended.status == Some(0), "flotilla retention run failed: {ended:?}");
     life.look().await?;
     deleted.retain(|tag| !life.model.held.tags.contains_key(tag));
-    agree!(planned == deleted, "the plan lists {planned:?}, but {deleted:?} were deleted");
+    let is_narrowed = life.world.has_unreported_pod && deleted.is_subset(&planned);
+    agree!(planned == deleted || is_narrowed, "the plan lists {planned:?}, but {deleted:?} were deleted");
     Ok(())
 }
 

@@ -4,3 +4,5 @@ pub(super) mod blocked;
 pub(super) mod forecasts;
 pub(super) mod promoted;
 pub(super) mod served;
+pub(super) mod undo;
+pub(super) mod withheld;

@@ -13,7 +13,7 @@ use crate::life::operation::Operation;
 
 pub(super) fn check(before: &Model, operation: &Operation, after: &Model) -> Result<()> {
     match *operation {
-        Operation::Retain => check_tags(before, after),
+        Operation::Retain if !before.is_paused() => check_tags(before, after),
         Operation::Collect => check_manifests(before, after).and_then(|()| check_blobs(before, after)),
         Operation::Evict => check_eviction(before, after),
         Operation::Untag(repository, tag) if !repository.is_cached() && !before.documents.is_immutable(tag) => {
@@ -52,7 +52,7 @@ fn check_manifests(before: &Model, after: &Model) -> Result<()> {
         let is_due = before.documents.untagged_for().is_some_and(|limit| is_over(before, needed, limit));
         let is_pulled =
             may_be_pulled(before, place) || (before.documents.has(Clause::Pulled) && before.is_within(needed, KEEP));
-        let is_kept = is_pulled || may_be_used(before, place) || may_have_image(before, place);
+        let is_kept = before.is_paused() || is_pulled || may_be_used(before, place) || may_have_image(before, place);
         ensure!(is_kept || !is_due, "{repository}@{manifest:?} has no tag and nothing keeps it, but it is still there");
     }
     for place @ (repository, manifest) in before.held.former.intersection(&after.held.former) {

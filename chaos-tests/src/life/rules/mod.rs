@@ -3,10 +3,12 @@
 pub(super) mod admitted;
 pub(super) mod blocked;
 mod deleted;
+mod paused;
 mod protected;
 pub(super) mod restored;
 #[cfg(test)]
 mod tests;
+pub(super) mod undone;
 
 use std::fmt;
 
@@ -26,6 +28,9 @@ pub(super) enum Rule {
     Admitted,
     Served,
     Promoted,
+    Undone,
+    Withheld,
+    Paused,
 }
 
 impl fmt::Display for Rule {
@@ -39,6 +44,9 @@ impl fmt::Display for Rule {
             Self::Admitted => "pods must be admitted as the policy says",
             Self::Served => "images must be served and cached",
             Self::Promoted => "a promotion must bring everything, or move no tag",
+            Self::Undone => "an undo must take back the changes of one account, and no others",
+            Self::Withheld => "a deleted repository must not be served",
+            Self::Paused => "retention must wait for a silent cluster",
         })
     }
 }
@@ -50,6 +58,7 @@ pub(super) fn check(before: &Model, operation: &Operation, after: &Model) -> Res
     if *operation == Operation::Restore {
         return Ok(());
     }
+    paused::check(before, operation, after).context(Rule::Paused)?;
     protected::check(before, operation, after).context(Rule::Protected)?;
     deleted::check(before, operation, after).context(Rule::Deleted)
 }

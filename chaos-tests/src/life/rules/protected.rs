@@ -26,6 +26,9 @@ fn check_tags(before: &Model, operation: &Operation, after: &Model) -> Result<()
         let is_allowed = match new {
             Some(new) if new == old => true,
             _ if before.documents.is_immutable(tag) && after.documents.is_immutable(tag) => false,
+            // The rule `undone` says what an undo may change.
+            _ if operation.is_undo() && !repository.is_cached() => true,
+            None if operation.deleted_repository() == Some(repository) => true,
             Some(new) => may_move(before, operation, (repository, tag), new),
             None => may_delete(before, operation, after, (repository, tag), old),
         };
@@ -119,6 +122,14 @@ fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<P
         roots.retain(|place| *place != (repository, manifest) || repository.is_cached() || is_blocked(place));
         return roots;
     }
+    if let Some(repository) = operation.deleted_repository() {
+        roots.retain(|place| place.0 != repository || is_blocked(place));
+        return roots;
+    }
+    if operation.is_undo() {
+        roots.retain(|(repository, manifest)| repository.is_cached() || manifest.subject().is_none());
+        return roots;
+    }
     let running = before.running();
     // The signature of an index is what admits the manifests inside it.
     let signs_running = |&(repository, index): &Place| {
@@ -145,12 +156,25 @@ fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<P
     parts.chain(attached.copied()).collect()
 }
 
-/// A manifest that had a tag within `history` can be restored, unless it was evicted.
+/// A manifest that had a tag within `history`, or that a client deleted, can be restored, unless it was evicted or erased.
 fn check_history(before: &Model, operation: &Operation, after: &Model) -> Result<()> {
     let history = before.documents.history().min(after.documents.history());
+    let is_erased = |repository| *operation == Operation::EraseRepository(repository);
+    for &place @ (repository, manifest) in before.held.manifests.union(&before.held.former) {
+        let is_promised =
+            after.is_within(after.past.journal.deleted_by_client(place), history) && !is_erased(repository);
+        ensure!(
+            !is_promised || after.held.keeps(place),
+            "{repository}@{manifest:?} is gone, although a client deleted it within history"
+        );
+    }
     for (&(repository, manifest), time) in &before.past.tagged {
         let is_evicted = *operation == Operation::Evict && repository.is_cached();
-        if !after.is_within(Some(time), history) || !before.held.keeps((repository, manifest)) || is_evicted {
+        if !after.is_within(Some(time), history)
+            || !before.held.keeps((repository, manifest))
+            || is_evicted
+            || is_erased(repository)
+        {
             continue;
         }
         for part in manifest.tree_through(&|index| before.held.keeps((repository, index))) {
@@ -172,7 +196,9 @@ fn check_history(before: &Model, operation: &Operation, after: &Model) -> Result
 
 /// Pushed images are complete, and cached ones keep the blobs that they had.
 fn check_parts(before: &Model, after: &Model) -> Result<()> {
-    for &place @ (repository, manifest) in after.held.manifests.union(&after.held.former) {
+    for &place @ (repository, manifest) in
+        after.held.manifests.union(&after.held.former).filter(|place| !after.past.withheld.contains(place))
+    {
         let is_stored = after.held.manifests.contains(&place);
         for blob in manifest.blobs() {
             let had_it =

@@ -4,6 +4,7 @@ use super::*;
 use crate::life::documents::{Policy, Retention};
 use crate::life::inventory::{Inventory, Tagged};
 use crate::life::names::Reference;
+use crate::life::operation::Actor;
 use crate::life::world::Review;
 
 fn name(text: &str) -> Reference {
@@ -16,7 +17,9 @@ fn holding(names: &[&str]) -> Inventory {
     for (revision, Reference { repository, tag, manifest }) in (0..).zip(names.iter().copied().map(name)) {
         let manifest = manifest.expect("a manifest");
         let tag = tag.or(manifest.own_tag());
-        held.tags.extend(tag.map(|tag| ((repository, tag), Tagged { pushed: None, revision, manifest })));
+        held.tags.extend(
+            tag.map(|tag| ((repository, tag), Tagged { pushed: Some(format!("{revision}")), revision, manifest })),
+        );
         for part in manifest.tree() {
             held.manifests.insert((repository, part));
             held.blobs.extend(part.blobs().into_iter().map(|blob| (repository, blob)));
@@ -37,9 +40,11 @@ fn model(names: &[&str]) -> Model {
 
 /// The rule that is broken if an operation leaves these images.
 fn broken(before: &Model, operation: &str, left: &[&str]) -> Option<Rule> {
+    let operation = operation.parse().expect("an operation");
     let mut after = before.clone();
+    after.begin(&operation, 0);
     after.observe(holding(left));
-    let error = check(before, &operation.parse().expect("an operation"), &after).err()?;
+    let error = check(before, &operation, &after).err()?;
     Some(*error.downcast_ref().expect("a rule"))
 }
 
@@ -70,6 +75,44 @@ fn a_blocked_platform_must_not_be_served_admitted_or_forgotten() {
     assert!(blocked::check_review(&model, tag, &Review { spec: name("team/app:v1@nested1"), refusal: None }).is_err());
     assert_eq!(broken(&model, "import", &["team/app:v1@nested1"]), Some(Rule::Blocked));
     assert_eq!(broken(&model, "unblock team/app@arm1", &["team/app:v1@nested1"]), None);
+}
+
+#[test]
+fn retention_must_delete_nothing_while_a_cluster_is_silent() {
+    let both = ["team/app:v1@amd1", "team/app:v2@amd2"];
+    let mut before = model(&both);
+    before.documents.expects_remote = true;
+    assert_eq!(broken(&before, "retain", &both), None);
+    assert_eq!(broken(&before, "retain", &["team/app@amd1", "team/app:v2@amd2"]), Some(Rule::Paused));
+}
+
+#[test]
+fn only_erasing_may_lose_a_manifest_that_never_had_a_tag() {
+    let before = model(&["team/app@amd1"]);
+    assert_eq!(broken(&before, "delete team/app@amd1", &[]), Some(Rule::Protected));
+    assert_eq!(broken(&before, "delete-repository team/app", &[]), Some(Rule::Protected));
+    assert_eq!(broken(&before, "erase-repository team/app", &[]), None);
+}
+
+#[test]
+fn an_undo_must_return_a_tag_to_its_image_and_its_place_and_remove_a_referrer() {
+    let [first, second, referrer] = ["team/app:v1@amd1", "team/app:v2@amd2", "team/app@amd2.bundle"];
+    let harmed = ["team/app@amd1", second, "team/app:v1@amd2", referrer];
+    let mut before = model(&[first, second]);
+    before.begin(&Operation::Import, 0);
+    before.observe(holding(&harmed));
+    before.begin(&Operation::Reverse, 1);
+    let is_accepted = |by, left: &[&str]| {
+        let mut after = before.clone();
+        after.observe(holding(left));
+        undone::check(&before, &undone::Incident { by, steps: 0..1 }, &undone::Remarks::default(), &after).is_ok()
+    };
+    assert!(is_accepted(Actor::Client, &[first, second]));
+    assert!(!is_accepted(Actor::Client, &[second, first]));
+    assert!(!is_accepted(Actor::Client, &[first, second, referrer]));
+    assert!(!is_accepted(Actor::Client, &harmed[..3]));
+    assert!(is_accepted(Actor::Retention, &harmed));
+    assert!(!is_accepted(Actor::Retention, &[first, second]));
 }
 
 #[test]
