@@ -161,6 +161,19 @@ enum Scenario {
         #[arg(long, default_value_t = 10_000)]
         pushes: usize,
     },
+    /// A robot harms many tags while others push and the leader is killed: one undo takes it all back.
+    Incident {
+        #[arg(long, default_value_t = 3_000)]
+        tags: usize,
+    },
+    /// Measures the reports of many Kubernetes clusters: unchanged ones write nothing to the log.
+    Reporters {
+        #[arg(long, default_value_t = 50)]
+        clusters: usize,
+        /// How many images each cluster uses.
+        #[arg(long, default_value_t = 5_000)]
+        images: usize,
+    },
     /// Measures pages and searches with large and many scans and SBOMs.
     Reports {
         /// How many images run.
@@ -284,6 +297,8 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Peers => scenarios::peers::peers().await,
         Scenario::Placement => scenarios::placement::placement().await,
         Scenario::CiPushes { pushes } => scenarios::ci_pushes(pushes, seed).await,
+        Scenario::Incident { tags } => scenarios::incident(tags, seed).await,
+        Scenario::Reporters { clusters, images } => scenarios::reporters(clusters, images).await,
         Scenario::Reports { images } => scenarios::reports(images).await,
         Scenario::Pages { screenshots } => scenarios::pages(screenshots.as_deref()).await,
         Scenario::Upstreams { clients, mib, quota_mib } => scenarios::upstreams(clients, mib, quota_mib, seed).await,

@@ -118,6 +118,12 @@ async fn acknowledged_pushes_survive_a_power_cut() -> anyhow::Result<()> {
     enclosed("crash --times 1").await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_undo_takes_back_an_incident_although_the_leader_is_killed() -> anyhow::Result<()> {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    scenarios::incident(24, seed()).await
+}
+
 /// The seeds are fixed, so that a change only fails for its own faults. `make chaos` tries new ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn images_keep_their_promises_through_their_whole_life() -> anyhow::Result<()> {
