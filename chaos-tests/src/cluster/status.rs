@@ -53,6 +53,8 @@ pub struct Member {
     pub blobs: Option<Held>,
     /// Whether its blobs move to others.
     pub draining: bool,
+    /// How far its clock is from that of the node that was asked.
+    pub clock_off_ms: Option<u64>,
     /// Which lines its secret file has, as a fingerprint.
     pub secret: Option<String>,
 }

@@ -18,12 +18,16 @@ use super::names::{Architecture, Manifest, Reference, Repository, Tag};
 use super::stand_ins::{Served, StandIn};
 use crate::client::{Client, Reply, Way};
 use crate::cluster::{Cluster, Options, binary};
+use crate::fixture::SOON;
 use crate::image::sha256;
 use crate::process::Process;
+use crate::wait::until_ok;
 use crate::webhooks::{ApiServer, Hook, pod};
 
 /// The shortest `fresh_for` that the settings accept, and a little more. Nodes measure it with a clock that cannot be set.
 const FRESH_FOR: Duration = Duration::from_millis(1100);
+
+const CLOCKS_AGREE_MS: u64 = 5000;
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 
@@ -107,7 +111,7 @@ impl World {
     /// Starts an empty registry beside the first.
     pub(super) async fn another_registry(&self) -> Result<Registry> {
         let registry = Registry::start(self.nodes, self.folder.path().join("kubeconfig")).await?;
-        registry.set_clocks(self.ahead)?;
+        registry.set_clocks(self.ahead).await?;
         Ok(registry)
     }
 
@@ -116,7 +120,7 @@ impl World {
         // A pull is recorded with the time of the next report, which must not be days later.
         self.registry.plan_retention().await?;
         self.ahead += time;
-        self.registry.set_clocks(self.ahead)?;
+        self.registry.set_clocks(self.ahead).await?;
         self.report().await
     }
 
@@ -200,9 +204,17 @@ impl Registry {
         Ok(Self { client: cluster.client(), webhooks: cluster.api_server()?, cluster, commands: AtomicUsize::new(0) })
     }
 
-    fn set_clocks(&self, ahead: Duration) -> Result<()> {
+    async fn set_clocks(&self, ahead: Duration) -> Result<()> {
         let ahead_s = ahead.as_secs().try_into()?;
-        Ok(self.cluster.nodes().iter().try_for_each(|node| node.set_clock(ahead_s))?)
+        self.cluster.nodes().iter().try_for_each(|node| node.set_clock(ahead_s))?;
+        // Until its pings show that the other clocks have jumped as well, the leader gives entries the old time.
+        until_ok(SOON, "the leader trusts its clock", async || {
+            let members = self.cluster.status(self.cluster.leader().await?).await?.nodes;
+            let mut differences = members.iter().filter_map(|member| member.clock_off_ms);
+            ensure!(differences.all(|off_ms| off_ms < CLOCKS_AGREE_MS), "{members:?}");
+            Ok(())
+        })
+        .await
     }
 
     /// Asks every node for the plan, for which it lists the pods and reports its pulls. It would otherwise use its last list for
