@@ -56,7 +56,7 @@ def check(document, expected):
         check_restricted(pod_template(document)["spec"])
     if kind == "DaemonSet":
         check_node_setup(document["spec"]["template"]["spec"])
-    if kind == "StatefulSet":
+    if kind in ("StatefulSet", "Deployment"):
         check_restricted(document["spec"]["template"]["spec"])
     if kind in expected:
         webhooks = rules(document["webhooks"])
@@ -126,6 +126,19 @@ def check_company(documents):
     assert [spread["labelSelector"] for spread in pod["topologySpreadConstraints"]] == [kinds["StatefulSet"]["spec"]["selector"]]
 
 
+def check_reporter(documents):
+    """It has nothing of a registry, can only read, and reaches the registry through the proxy."""
+    assert [document["kind"] for document in documents] == ["ServiceAccount", "ClusterRole", "ClusterRoleBinding", "Deployment"]
+    _, role, _, deployment = documents
+    for rule in role["rules"]:
+        assert rule["verbs"] == (["get"] if "resourceNames" in rule else ["list"]), rule
+    pod = pod_template(deployment)["spec"]
+    container = pod["containers"][0]
+    assert [volume["name"] for volume in pod["volumes"]] == [mount["name"] for mount in container["volumeMounts"]]
+    variables = {variable["name"]: variable.get("value") for variable in container["env"]}
+    assert variables["FLOTILLA_URL"].removeprefix("https://") not in variables.get("NO_PROXY", "")
+
+
 for name in sys.argv[1:]:
     with open("deploy/admission/webhooks.yaml") as file:
         expected = {document["kind"]: rules(document["webhooks"]) for document in yaml.safe_load_all(file)}
@@ -136,6 +149,9 @@ for name in sys.argv[1:]:
             check(document, expected)
         except Exception as problem:
             sys.exit(f"{name}: {document['kind']} {document['metadata']['name']}: {problem!r}")
-    check_grace_period(documents)
+    if name.endswith("/reporter.yaml"):
+        check_reporter(documents)
+    else:
+        check_grace_period(documents)
     if name.endswith("/company.yaml"):
         check_company(documents)

@@ -189,6 +189,21 @@ admission:
   # the webhooks, and so learn which private images exist
   callers: []
 
+# Instead of a registry, install only a reporter, which tells a registry elsewhere what this cluster runs. See
+# docs/install/reporter.md. Of the other values, it uses image, proxy, caBundle, podSecurityContext, securityContext,
+# commonLabels, podLabels, podAnnotations, extraEnv, nodeSelector, tolerations, affinity and priorityClassName
+reporter:
+  # The name of this cluster in the registry's documents. Leave it empty for a registry
+  cluster: ""
+  # The registry, as in https://registry.example.com
+  url: ""
+  # A Secret with ROBOT:TOKEN under the key user. Default: no login
+  credentials: ""
+  # A ConfigMap with the authority of the registry's certificate under the key ca.crt. Default: the public authorities
+  authority: ""
+  # Default: requests of 10m CPU and 64Mi of memory
+  resources: {}
+
 # Let only one node be evicted at a time. Nodes that are not ready can always be evicted
 podDisruptionBudget:
   enabled: true

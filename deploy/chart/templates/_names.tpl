@@ -60,7 +60,7 @@ Not empty if the machines are set up to pull images. A certificate of the operat
 of the pods' Services.
 */}}
 {{- define "flotilla.nodeSetup" -}}
-{{- if and .Values.nodeSetup.enabled (not (include "flotilla.certificate" .)) }}true{{ end -}}
+{{- if and (include "flotilla.isRegistry" .) .Values.nodeSetup.enabled (not (include "flotilla.certificate" .)) }}true{{ end -}}
 {{- end }}
 
 {{/*
@@ -81,5 +81,24 @@ could no longer be pulled. An image of another release may not check its kubelet
 {{- end -}}
 {{- end -}}
 {{- if $is_supported }}true{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/* Not empty if the release is a registry. Otherwise, it is only a reporter. */}}
+{{- define "flotilla.isRegistry" -}}
+{{- if not (.Values.reporter).cluster }}true{{ end -}}
+{{- end }}
+
+{{- define "flotilla.reporterName" -}}
+{{- $name := include "flotilla.name" . -}}
+{{- contains "reporter" $name | ternary $name (printf "%s-reporter" $name) -}}
+{{- end }}
+
+{{/* Not empty if the release that is being upgraded has an object. Takes the chart, and its API version, kind and name. */}}
+{{- define "flotilla.releaseHas" -}}
+{{- $release := (first .).Release -}}
+{{- if $release.IsUpgrade -}}
+{{- $object := lookup (index . 1) (index . 2) $release.Namespace (last .) -}}
+{{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $object) $release.Name }}true{{ end -}}
 {{- end -}}
 {{- end }}

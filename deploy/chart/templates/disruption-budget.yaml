@@ -1,4 +1,4 @@
-{{- if ne (toString (.Values.podDisruptionBudget).enabled) "false" -}}
+{{- if and (include "flotilla.isRegistry" .) (ne (toString (.Values.podDisruptionBudget).enabled) "false") -}}
 # When machines are drained, only one node may be down at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget

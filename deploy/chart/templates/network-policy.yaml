@@ -1,4 +1,4 @@
-{{- if .Values.networkPolicy.enabled -}}
+{{- if and (include "flotilla.isRegistry" .) .Values.networkPolicy.enabled -}}
 # Clients may come from anywhere, but only nodes may use the port between the nodes.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

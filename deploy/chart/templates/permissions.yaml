@@ -1,3 +1,4 @@
+{{- if include "flotilla.isRegistry" . -}}
 {{- $name := include "flotilla.name" . -}}
 {{- $subject := printf "- {kind: ServiceAccount, name: %s, namespace: %s}" $name .Release.Namespace -}}
 apiVersion: v1
@@ -148,3 +149,4 @@ roleRef:
   name: {{ .Release.Namespace }}:{{ $name }}
 subjects:
   {{ $subject }}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if include "flotilla.isRegistry" . -}}
 {{- $name := include "flotilla.name" . -}}
 # For clients: sends requests to any node that is ready.
 apiVersion: v1
@@ -56,3 +57,4 @@ spec:
     - name: peer
       port: 7000
       targetPort: peer
+{{- end }}

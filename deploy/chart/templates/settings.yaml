@@ -1,3 +1,4 @@
+{{- if include "flotilla.isRegistry" . -}}
 {{- $name := include "flotilla.name" . -}}
 {{- $names := (include "flotilla.hostNames" . | fromJson).names -}}
 {{- $peers := list -}}
@@ -39,3 +40,4 @@ data:
   {{- /* Helm reads numbers as floats, and would write 1000000 as 1e+06. */}}
   {{ $key }}: {{ kindIs "float64" $value | ternary (int64 $value | toString) (toString $value) | quote }}
   {{- end }}
+{{- end }}

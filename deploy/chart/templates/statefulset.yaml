@@ -1,3 +1,4 @@
+{{- if include "flotilla.isRegistry" . -}}
 {{- $name := include "flotilla.name" . -}}
 {{- $scheme := include "flotilla.scheme" . | upper -}}
 {{- $certificate := include "flotilla.certificate" . -}}
@@ -285,3 +286,4 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
+{{- end }}

@@ -1,0 +1,159 @@
+{{- /* With --reuse-values, an upgrade has no defaults for new values. */ -}}
+{{- $reporter := .Values.reporter | default dict -}}
+{{- $name := include "flotilla.reporterName" . -}}
+{{- if not $reporter.cluster -}}
+{{- if or $reporter.url $reporter.credentials $reporter.authority }}{{ fail "reporter: set cluster to the name under which the registry expects this cluster" }}{{ end -}}
+{{- if include "flotilla.releaseHas" (list . "apps/v1" "Deployment" $name) -}}
+{{- fail "this release is a reporter, and would become a registry without reporter.cluster. Pass its values again, or use --reuse-values" -}}
+{{- end -}}
+{{- else -}}
+{{- /* The StatefulSet is deleted for a moment when volumes are enlarged, but its Service is always there. */ -}}
+{{- if include "flotilla.releaseHas" (list . "v1" "Service" (printf "%s-peers" (include "flotilla.name" .))) -}}
+{{- fail "this release is a registry, which reporter.cluster would remove. Install the reporter as a release of its own" -}}
+{{- end -}}
+{{- /* `helm template` cannot see what is installed, so these values are its only sign of that mistake. */ -}}
+{{- $of_registry := dict "hosts" .Values.hosts "podsMayPull" .Values.podsMayPull "documents" (not (kindIs "invalid" .Values.documents)) "certificate" (or .Values.certificate.secret .Values.certificate.issuer) "secret" .Values.secret.existing -}}
+{{- range list "admission" "backup" "httpRoute" "ingress" "monitoring" }}{{ $_ := set $of_registry . (get $.Values .).enabled }}{{ end -}}
+{{- range $value, $is_set := $of_registry -}}
+{{- if $is_set }}{{ fail (printf "%s is a value of a registry, but reporter.cluster installs only a reporter. Install the reporter as a release of its own" $value) }}{{ end -}}
+{{- end -}}
+{{- $labels := include "flotilla.labelsWith" (list . $name dict) -}}
+{{- $bundle := include "flotilla.caBundle" . -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- $labels | nindent 4 }}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ .Release.Namespace }}:{{ $name }}
+  labels:
+    {{- $labels | nindent 4 }}
+rules:
+  # The images in use, and the platforms of the machines.
+  - apiGroups: [""]
+    resources: [nodes, pods, podtemplates, replicationcontrollers]
+    verbs: [list]
+  - apiGroups: [apps]
+    resources: [deployments, statefulsets, daemonsets, replicasets]
+    verbs: [list]
+  - apiGroups: [batch]
+    resources: [jobs, cronjobs]
+    verbs: [list]
+  # This namespace identifies the cluster.
+  - apiGroups: [""]
+    resources: [namespaces]
+    resourceNames: [kube-system]
+    verbs: [get]
+  # Whether the cluster calls the registry's webhooks.
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingwebhookconfigurations]
+    resourceNames: [flotilla]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ .Release.Namespace }}:{{ $name }}
+  labels:
+    {{- $labels | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: {{ .Release.Namespace }}:{{ $name }}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- $labels | nindent 4 }}
+spec:
+  replicas: 1
+  strategy:
+    type: Recreate
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: {{ $name }}
+  template:
+    metadata:
+      labels:
+        {{- include "flotilla.labelsWith" (list . $name .Values.podLabels) | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      serviceAccountName: {{ $name }}
+      automountServiceAccountToken: true
+      enableServiceLinks: false
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- range $field := list "priorityClassName" "nodeSelector" "tolerations" "affinity" }}
+      {{- with get $.Values $field }}
+      {{- dict $field . | toYaml | nindent 6 }}
+      {{- end }}
+      {{- end }}
+      securityContext:
+        {{- include "flotilla.podSecurityContext" . | nindent 8 }}
+      containers:
+        - name: reporter
+          image: {{ required "set image.repository to the name under which your machines can pull the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          args: [reporter, run]
+          terminationMessagePolicy: FallbackToLogsOnError
+          env:
+            {{- /* One line each, so that sed can delete them from deploy/reporter.yaml. */}}
+            - {name: FLOTILLA_CLUSTER, value: {{ quote $reporter.cluster }}}
+            - {name: FLOTILLA_URL, value: {{ required "reporter: set url to the address of the registry" $reporter.url | quote }}}
+            {{- with $reporter.credentials }}
+            - {name: FLOTILLA_USER, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: user}}}
+            {{- end }}
+            {{- if $reporter.authority }}
+            - {name: FLOTILLA_CA, value: /etc/flotilla/authority/ca.crt}
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+            {{- /* The registry is outside of this cluster, so it is not exempt from the proxy. */}}
+            {{- with include "flotilla.outgoing" (list . "") }}
+            {{- trim . | nindent 12 }}
+            {{- end }}
+          resources:
+            {{- $reporter.resources | default (dict "requests" (dict "cpu" "10m" "memory" "64Mi")) | toYaml | nindent 12 }}
+          securityContext:
+            {{- include "flotilla.securityContext" . | nindent 12 }}
+      {{- if or $reporter.authority $bundle }}
+          volumeMounts:
+            {{- if $reporter.authority }}
+            - name: authority
+              mountPath: /etc/flotilla/authority
+              readOnly: true
+            {{- end }}
+            {{- if $bundle }}
+            - name: ca-bundle
+              mountPath: /etc/flotilla/ca-bundle
+              readOnly: true
+            {{- end }}
+      volumes:
+        {{- with $reporter.authority }}
+        - name: authority
+          configMap:
+            name: {{ quote . }}
+            optional: true
+        {{- end }}
+        {{- with $bundle }}
+        - name: ca-bundle
+          {{ . }}
+        {{- end }}
+      {{- end }}
+{{- end }}
