@@ -113,6 +113,8 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	$(CHAOS) garbage --kills
 	$(CHAOS) admission --reviews 100000 --kills 10
 	$(CHAOS) signatures
+	$(CHAOS) incident
+	$(CHAOS) reporters
 	$(MAKE) chaos-kubernetes
 	$(CHAOS) drill --times 5
 	$(CHAOS) haproxy
@@ -123,8 +125,8 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	cargo build --release --locked --bin flotilla
 	$(CHAOS) planted $(TARGET_DIR)/flotilla-with-bugs
 
-SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade scaling lost-volume drain power-cut api-server pod-logins \
-	backups documents uninstall models manual ipv6 random-user
+SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade 'upgrade --from former' scaling lost-volume drain power-cut \
+	api-server clusters pod-logins backups documents uninstall models manual ipv6 random-user
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 
 chaos-kubernetes: tools image ## Run the image in a real Kubernetes cluster; part of `make chaos` (SCENARIOS='drain ipv6')
@@ -151,10 +153,10 @@ pictures: tools ## Take the pictures of the README: two web pages and a terminal
 	cargo build --release --workspace --locked
 	docs/images/take
 
-manifests: ## Render deploy/kustomize from the Helm chart
+manifests: ## Render deploy/kustomize and deploy/reporter.yaml from the Helm chart
 	deploy/manifests
 
-deploy-check: ## Check the Helm chart, its alerts and the manifests in deploy/kustomize
+deploy-check: ## Check the Helm chart, its alerts and the manifests that are rendered from it
 	deploy/check
 
 clean: ## Remove everything that was built

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use super::installation::{CHART, Installation};
-use super::operations::install_last_release;
+use super::operations::install_release;
 use crate::scenarios::say;
 
 /// Upgrades or installs the chart with these documents.
@@ -51,7 +51,7 @@ pub(super) async fn documents(on: &Installation) -> anyhow::Result<()> {
     let (first, second) = (json!([nothing_runs, settings]), json!([nothing_runs, {"kind": "access", "rules": []}]));
     let (of_first, of_second) = (["policy/nothing", "settings/default"], ["access/default", "policy/nothing"]);
 
-    install_last_release(on).await?;
+    install_release(on, "last").await?;
     say("upgrade from the last release", release(on, &CHART, &first)).await?;
     has_exactly(on, &of_first).await?;
     let early = json!([{"kind": "hook", "name": "a", "url_file": "a"}]);

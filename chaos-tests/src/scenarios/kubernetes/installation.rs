@@ -146,6 +146,13 @@ impl Installation {
         self.log_in(password.to_owned()).await
     }
 
+    /// Creates a robot, and returns its token.
+    pub(super) async fn add_robot(&self, name: &str) -> anyhow::Result<String> {
+        let said = self.flotilla(&["robot", "add", name]).await?;
+        let token = said.split_whitespace().find(|word| word.starts_with("flotilla-robot-"));
+        Ok(token.context("no token")?.to_owned())
+    }
+
     /// After a new installation, the Service has another address, and the authority may be another one.
     pub(super) async fn log_in_again(&self, login: Login) -> anyhow::Result<Login> {
         self.log_in(login.password).await

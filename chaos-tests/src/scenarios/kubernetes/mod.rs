@@ -1,6 +1,7 @@
 //! The Helm chart in a real Kubernetes cluster ([`crate::machines`]). Each scenario gets a new cluster.
 
 mod backups;
+mod clusters;
 mod dead_machine;
 mod documents;
 mod faults;
@@ -36,6 +37,9 @@ pub struct Choice {
     /// The archive of `make image`. Default: an image with the program that the other scenarios run.
     #[arg(long, env = "FLOTILLA_IMAGE")]
     image: Option<PathBuf>,
+    /// The release that `upgrade` begins with, as a folder in `target/tools`: `last` is 0.13.0, and `former` is 0.12.1.
+    #[arg(long, default_value = "last")]
+    from: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -44,7 +48,7 @@ enum Scenario {
     Short,
     /// Measures the installation, restarts, and for how long clients and the webhooks suffer from a dead machine.
     DeadMachine,
-    /// Upgrades from the last release under load, rolls back, and upgrades again.
+    /// Upgrades from an earlier release under load, rolls back, and upgrades again.
     Upgrade,
     /// From three nodes to five, three, one and three.
     Scaling,
@@ -56,6 +60,8 @@ enum Scenario {
     PowerCut,
     /// Logins and retention rules ask the API server. Clients do not notice when it hangs.
     ApiServer,
+    /// Retention spares what a second cluster reports, and pauses while that cluster is switched off.
+    Clusters,
     /// Kubelets pull private images without a Secret.
     PodLogins,
     /// The CronJob writes a backup, from which a new installation is restored.
@@ -78,7 +84,7 @@ enum Scenario {
 ///
 /// # Errors
 /// It fails.
-pub async fn kubernetes(Choice { scenario, machines, image }: Choice, seed: u64) -> anyhow::Result<()> {
+pub async fn kubernetes(Choice { scenario, machines, image, from }: Choice, seed: u64) -> anyhow::Result<()> {
     let Some([helm]) = tools::find(["helm"])? else { return Ok(()) };
     // The short scenario checks an order of events, which must not depend on the speed of this computer.
     let node_grace = Duration::from_secs(if scenario == Scenario::Short { 3600 } else { 50 });
@@ -87,21 +93,22 @@ pub async fn kubernetes(Choice { scenario, machines, image }: Choice, seed: u64)
     let Some(cluster) = Machines::start(options).await? else { return Ok(()) };
     println!("start a cluster of {machines} machines ({:.1} s)", began.elapsed().as_secs_f64());
     let mut on = Installation::new(cluster, helm, seed);
-    let result = run(scenario, &mut on, image).await;
+    let result = run(scenario, &mut on, image, &from).await;
     on.cluster.judged(result).await
 }
 
-async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>) -> anyhow::Result<()> {
+async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, from: &str) -> anyhow::Result<()> {
     super::say("load the image", on.load_image(image)).await?;
     match scenario {
         Scenario::Short => dead_machine::short(on).await,
         Scenario::DeadMachine => dead_machine::measure(on).await,
-        Scenario::Upgrade => operations::upgrade(on).await,
+        Scenario::Upgrade => operations::upgrade(on, from).await,
         Scenario::Scaling => operations::scaling(on).await,
         Scenario::LostVolume => faults::lost_volume(on).await,
         Scenario::Drain => operations::drain(on).await,
         Scenario::PowerCut => faults::power_cut(on).await,
         Scenario::ApiServer => faults::api_server(on).await,
+        Scenario::Clusters => clusters::clusters(on).await,
         Scenario::PodLogins => pod_logins::pod_logins(on).await,
         Scenario::Backups => backups::backups(on).await,
         Scenario::Documents => documents::documents(on).await,

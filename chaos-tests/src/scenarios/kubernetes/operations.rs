@@ -3,8 +3,9 @@
 use std::fs;
 
 use anyhow::{Context as _, ensure};
+use futures::TryFutureExt as _;
 
-use super::installation::{CHART, HOSTS_FILE, Installation, is_healthy};
+use super::installation::{CHART, HOSTS_FILE, IMAGE, Installation, is_healthy};
 use super::load::Load;
 use super::pod_logins::{self, PLUGIN};
 use super::{SOON, permissions, webhooks};
@@ -15,33 +16,52 @@ use crate::wait::patiently;
 
 const ADMISSION: &str = "admission.enabled=true";
 
-pub(super) async fn upgrade(on: &Installation) -> anyhow::Result<()> {
-    install_last_release(on).await?;
+/// Earlier releases would ignore it, so it must be refused for as long as they can return.
+const NEW_DOCUMENT: &str = "kind: cluster\nname: prod-eu";
+
+pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()> {
+    let earlier = install_release(on, from).await?;
     let login = on.first_administrator().await?;
     webhooks::enforce(on, &login).await?;
+    let level = is_healthy(&login.client, 3).await?.level;
+    let all_run = async |image: &str| {
+        settled(on).await?;
+        for pod in on.pods("flotilla").await? {
+            ensure!(pod["spec"]["containers"][0]["image"] == image, "{} does not run {image}", pod["metadata"]["name"]);
+        }
+        let now = is_healthy(&login.client, 3).await?.level;
+        ensure!(now == level, "the level went from {level} to {now} before the upgrade was completed");
+        Ok(())
+    };
 
     let load = Load::start(on, &login).await?;
     load.during("upgrade to this release", async {
         on.apply(&CHART, ADMISSION).await?;
-        settled(on).await
+        all_run(IMAGE).await
     })
     .await?;
-    // Meanwhile, pods of this release only have the permissions of the last one.
+    on.runs_pushed_image(&login, "upgraded", &[&on.cluster.all[0]]).await?;
+    ensure!(login.client.apply(NEW_DOCUMENT).await.is_err(), "a new kind of document is accepted too early");
+    // Meanwhile, pods of this release only have the permissions of the earlier one.
     let mut rollback = permissions::position(on)?..0;
-    load.during("go back to the last release", async {
+    load.during("go back to the earlier release", async {
         on.helm(&["rollback", "flotilla", "1"]).await?;
-        settled(on).await
+        all_run(&earlier).await
     })
     .await?;
     rollback.end = permissions::position(on)?;
+    webhooks::are_trusted(on).await?;
+    on.run_pod("default", &on.cluster.all[1], "public/app:upgraded").await?.map_err(anyhow::Error::msg)?;
     load.during("upgrade while the leader's pod is deleted", async {
         let leader = is_healthy(&login.client, 3).await?.leader.context("no leader")?;
         on.apply(&CHART, ADMISSION).await?;
         on.kubectl(&["delete", "pod", &leader.name]).await?;
-        settled(on).await
+        all_run(IMAGE).await
     })
     .await?;
-    on.flotilla(&["cluster", "upgrade"]).await?;
+    load.during("complete the upgrade", on.flotilla(&["cluster", "upgrade"]).map_ok(drop)).await?;
+    println!("the level went from {level} to {}", is_healthy(&login.client, 3).await?.level);
+    login.client.apply(NEW_DOCUMENT).await?;
     load.during("roll all pods", async {
         on.kubectl(&["rollout", "restart", "statefulset/flotilla"]).await?;
         settled(on).await
@@ -158,18 +178,19 @@ async fn leaves_nothing(on: &Installation) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Installs the chart and the image of the last release, with the webhooks.
-pub(super) async fn install_last_release(on: &Installation) -> anyhow::Result<()> {
-    let last = tools::folder().unwrap_or_default().join("last");
-    ensure!(last.is_dir(), "the last release is absent: `make chaos-kubernetes` builds it");
-    let chart = last.join("chart").display().to_string();
-    let description = fs::read_to_string(last.join("chart/Chart.yaml"))?;
+/// Installs the chart and the image of a release in `target/tools`, with the webhooks. Returns the name of the image.
+pub(super) async fn install_release(on: &Installation, release: &str) -> anyhow::Result<String> {
+    let folder = tools::folder().unwrap_or_default().join(release);
+    ensure!(folder.is_dir(), "the release `{release}` is absent: `make chaos-kubernetes` builds `last` and `former`");
+    let chart = folder.join("chart").display().to_string();
+    let description = fs::read_to_string(folder.join("chart/Chart.yaml"))?;
     let version = description.lines().find_map(|line| line.strip_prefix("appVersion: ")).context("no version")?;
     // Until the next release, today's image has the same version.
     let tag = format!("{}-released", version.trim_matches('"'));
-    let (name, archive) = (format!("localhost/flotilla:{tag}"), on.cluster.path("last.tar"));
-    images::write_archive(&images::flotilla(&last.join("flotilla"))?, &name, &archive)?;
+    let (name, archive) = (format!("localhost/flotilla:{tag}"), on.cluster.path("released.tar"));
+    images::write_archive(&images::flotilla(&folder.join("flotilla"))?, &name, &archive)?;
     on.cluster.load(&archive, &name).await?;
     on.apply(&chart, &format!("{ADMISSION},image.tag={tag}")).await?;
-    say("install the last release", settled(on)).await
+    say(&format!("install the {release} release"), settled(on)).await?;
+    Ok(name)
 }

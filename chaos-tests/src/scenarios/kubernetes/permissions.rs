@@ -32,6 +32,17 @@ pub(super) async fn check(on: &Installation, except: Range<usize>) -> anyhow::Re
     Ok(())
 }
 
+/// No request of the reporter in this namespace was denied. Prints the permissions that it did not use.
+pub(super) async fn check_reporter(on: &Installation, namespace: &str) -> anyhow::Result<()> {
+    let name = format!("{namespace}:flotilla-reporter");
+    let role = on.get(&format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{name}")).await?;
+    let log = on.cluster.kubernetes.audit_log()?;
+    let (complete, _) = log.rsplit_once('\n').unwrap_or_default();
+    let unused = unused(complete, &format!("system:serviceaccount:{name}"), &[role])?;
+    println!("permissions that {name} did not use: {unused:?}");
+    Ok(())
+}
+
 /// Permissions in these roles that the account has not used.
 ///
 /// # Errors

@@ -10,8 +10,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 
-use super::installation::{Installation, Login, is_healthy};
-use super::{SOON, faults, pod_logins};
+use super::installation::{Installation, Login, REGISTRY, is_healthy};
+use super::{SOON, clusters, faults, pod_logins};
 use crate::client::Way;
 use crate::distribution::Distribution;
 use crate::machines::{images, is_ready};
@@ -39,6 +39,7 @@ pub(super) async fn manual(on: &Installation) -> anyhow::Result<()> {
     let login = install_with_helm(on, &mut reader).await?;
     let_pods_pull(on, &mut reader, &login).await?;
     change_values(on, &mut reader).await?;
+    install_reporters(on, &mut reader, &login).await?;
     operate(on, &mut reader, login).await?;
     reader.section("helm.md#Uninstall").await?;
     install_with_kubectl(on, &mut reader).await?;
@@ -85,10 +86,9 @@ async fn install_with_helm(on: &Installation, reader: &mut Reader<'_>) -> anyhow
 
 async fn let_pods_pull(on: &Installation, reader: &mut Reader<'_>, login: &Login) -> anyhow::Result<()> {
     login.client.push("prod/app", "v1", &images::sleeper("app")?, Way::Put).await?;
-    let said = on.flotilla(&["robot", "add", "robot"]).await?;
-    let token = said.split_whitespace().find(|word| word.starts_with("flotilla-robot-")).context("no token")?;
+    let token = on.add_robot("robot").await?;
     login.client.apply("kind: access\nrules: [{who: ['robot:robot'], may: pull, repositories: ['**']}]").await?;
-    reader.placeholders.push(("TOKEN", token.to_owned()));
+    reader.placeholders.push(("TOKEN", token));
     // The kubelets have no plugin yet, so only the Secret can be the reason why this pod runs.
     reader.section("pod-logins.md#With a pull secret").await?;
     on.run_pod("default", &on.cluster.all[0], "prod/app:v1").await?.map_err(anyhow::Error::msg)?;
@@ -123,6 +123,30 @@ async fn change_values(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Re
     reader.append("flotilla.yaml", "caBundle: {configMap: company-ca}")?;
     reader.section("helm.md#Private certificate authorities").await?;
     on.rolled_out().await
+}
+
+/// The registry's own cluster stands in for the other one.
+async fn install_reporters(on: &Installation, reader: &mut Reader<'_>, login: &Login) -> anyhow::Result<()> {
+    let own = vec![("TOKEN", on.add_robot("prod-eu").await?), ("registry.example.com", REGISTRY.to_owned())];
+    let others = std::mem::replace(&mut reader.placeholders, own);
+    login.client.apply("kind: access\nrules: [{who: ['robot:prod-eu'], may: report, clusters: [prod-eu]}]").await?;
+    let cluster = "kind: cluster\nname: prod-eu";
+    reader.section("reporter.md#Store the login").await?;
+
+    login.client.apply(cluster).await?;
+    reader.section("reporter.md#With Helm").await?;
+    clusters::reports(on, "prod-eu").await?;
+    reader.only("reporter.md#Uninstall", &["helm "]).await?;
+    reader.shell("kubectl delete pods --all --ignore-not-found -n flotilla-reporter").await?;
+    on.flotilla(&["delete", "cluster/prod-eu"]).await?;
+
+    login.client.apply(cluster).await?;
+    reader.section("reporter.md#With kubectl").await?;
+    reader.section("reporter.md#Check it").await?;
+    clusters::reports(on, "prod-eu").await?;
+    reader.section("reporter.md#Uninstall").await?;
+    reader.placeholders = others;
+    on.flotilla(&["delete", "cluster/prod-eu"]).await.map(drop)
 }
 
 async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> anyhow::Result<()> {

@@ -40,7 +40,7 @@ pub(super) struct Reader<'a> {
     pub(super) folder: PathBuf,
     /// The commands that have not run yet.
     left: Vec<ShellCommand>,
-    /// Words in capitals, and what they stand for.
+    /// Words in capitals or example names, and what they stand for.
     pub(super) placeholders: Vec<(&'static str, String)>,
     /// `kubectl port-forward`.
     pub(super) background: Option<Process>,
