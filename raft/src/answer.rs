@@ -191,4 +191,18 @@ pub enum Refusal {
         /// The limit.
         limit: u32,
     },
+    /// The repository follows another site. From level 7 on, as are the next two.
+    #[error("{repository} is read-only here, because it follows another site ({follow}): change it there")]
+    Followed {
+        /// The repository.
+        repository: RepositoryName,
+        /// The document.
+        follow: DocumentName,
+    },
+    /// The repository is being handed over to another site.
+    #[error("the repository is being handed over to another site: try again in a moment")]
+    HandingOver,
+    /// The command does not fit the state of a `follow` document.
+    #[error("{0}")]
+    FollowConflict(String),
 }

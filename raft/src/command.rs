@@ -2,6 +2,8 @@
 //!
 //! Encoded by position (bincode): variants and fields are appended, never inserted (`testdata/` pins the bytes).
 
+mod following;
+
 use std::fmt;
 
 use bytes::Bytes;
@@ -9,6 +11,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use self::following::{FollowAction, FollowCommand};
 use crate::cursor::Cursor;
 use crate::level;
 use crate::member::NodeId;
@@ -241,6 +244,8 @@ pub enum Command {
     ChangeReport(Box<ReportChange>),
     /// Asks all these clusters for a new report. From level 7 on.
     RequestReports,
+    /// Follows another site. From level 7 on.
+    Follow(Box<FollowCommand>),
 }
 
 /// One step of a [`Command::Undo`].
@@ -370,6 +375,7 @@ impl Command {
             Self::Undo(_) => "undo",
             Self::ChangeReport(_) => "change-report",
             Self::RequestReports => "request-reports",
+            Self::Follow(_) => "follow",
         }
     }
 
@@ -404,6 +410,7 @@ impl Command {
             Self::ChangeDelegated { .. } => level::DELEGATIONS,
             Self::ShelveRepository { .. } | Self::ResumeDeletion { .. } | Self::Undo(_) => level::UNDO,
             Self::ChangeReport(_) | Self::RequestReports => level::REPORTERS,
+            Self::Follow(_) => level::FOLLOWS,
         }
     }
 
@@ -412,12 +419,16 @@ impl Command {
         match self {
             Self::LinkBlob { body, .. } => body.inline_bytes(),
             Self::PutManifest(put) | Self::FetchManifest(put) | Self::RestorePartialManifest { put, .. } => {
-                let digests = [&put.blobs, &put.manifests, &put.either, &put.mentions];
-                let digests: usize = digests.into_iter().map(Vec::len).sum();
-                // 16 bytes for the lengths of both texts.
-                let annotations = put.annotations.iter().map(|(key, value)| key.len() + value.len() + 16);
-                put.body.inline_bytes() + annotations.sum::<usize>() + digests * DIGEST_BYTES
+                put.bulk_bytes()
             }
+            Self::Follow(command) => match &command.action {
+                FollowAction::Store { put, .. } => put.bulk_bytes(),
+                FollowAction::Advance { changes, .. } => changes.len() * TAG_CHANGE_BYTES,
+                FollowAction::Sweep(manifests) => manifests.len() * PULLED_BYTES,
+                FollowAction::Copied(documents) => documents.len() * PULLED_BYTES,
+                FollowAction::Note { coming, .. } => coming.as_deref().map_or(0, size_of_val),
+                _ => 0,
+            },
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
             Self::ChangeDocuments { changes, .. }
             | Self::ChangeRetention { changes, .. }
@@ -465,6 +476,12 @@ impl Command {
             Self::PutManifest(put) | Self::FetchManifest(put) | Self::RestorePartialManifest { put, .. } => {
                 Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
             }
+            Self::Follow(command) => match &command.action {
+                FollowAction::Store { put, .. } => {
+                    Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
+                }
+                _ => None,
+            },
             Self::Found { .. }
             | Self::MountBlob { .. }
             | Self::DeleteTag { .. }
@@ -560,4 +577,14 @@ pub struct ManifestPut {
     pub condition: Option<Condition>,
     /// Digests that appear in a document of an unknown type. They need not exist, but are kept if they do.
     pub mentions: Vec<Digest>,
+}
+
+impl ManifestPut {
+    fn bulk_bytes(&self) -> usize {
+        let digests: usize =
+            [&self.blobs, &self.manifests, &self.either, &self.mentions].into_iter().map(Vec::len).sum();
+        // 16 bytes for the lengths of both texts.
+        let annotations = self.annotations.iter().map(|(key, value)| key.len() + value.len() + 16);
+        self.body.inline_bytes() + annotations.sum::<usize>() + digests * DIGEST_BYTES
+    }
 }

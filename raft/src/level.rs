@@ -103,6 +103,9 @@ pub const UNDO: u32 = 7;
 /// Other Kubernetes clusters report what they run, and retention waits for them.
 pub const REPORTERS: u32 = 7;
 
+/// A cluster can follow another one. Pushing a tag again is recorded among the changes.
+pub const FOLLOWS: u32 = 7;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -17,6 +17,7 @@ pub mod consensus;
 #[cfg(test)]
 mod consensus_tests;
 mod cursor;
+pub mod follow;
 pub mod json;
 pub mod level;
 pub mod machine;
@@ -35,6 +36,7 @@ pub mod state_machine;
 mod state_store;
 #[cfg(test)]
 mod store_tests;
+mod tag_push;
 mod tasks;
 mod types;
 pub mod wire;

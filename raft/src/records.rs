@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::{RepositoryName, Tag};
 use crate::rules::{RuleSet, Rules, SpaceRules};
+pub use crate::tag_push::TagPush;
 use crate::wire;
 
 /// The value of a tag.
@@ -37,17 +38,6 @@ impl TagRecord {
     pub fn pushed_revision(&self) -> u64 {
         self.restored_from.unwrap_or(self.revision)
     }
-}
-
-/// The place of a tag in the order of pushes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TagPush {
-    /// When it was last pushed, in milliseconds since the Unix epoch.
-    pub time_ms: u64,
-    /// The revision at which it got its manifest.
-    pub revision: u64,
-    /// Who gave it that manifest.
-    pub actor: String,
 }
 
 /// A manifest in a repository.
@@ -161,6 +151,8 @@ pub enum Changed {
     ManifestPut,
     /// A manifest was removed from a repository.
     ManifestDelete,
+    /// A tag was pushed again with the same manifest. Only followers are told.
+    TagRenew,
 }
 
 /// A change of a tag or a manifest.

@@ -3,6 +3,7 @@
 
 mod deleted;
 mod documents;
+mod follows;
 mod garbage;
 mod listings;
 mod past;

@@ -17,7 +17,9 @@ use crate::command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, UndoAction,
     UndoStep,
 };
+use crate::command::{FollowAction, FollowCommand};
 use crate::cursor::Place;
+use crate::follow::{FollowLag, FollowRecord, FollowRole, FollowScope, Mirrored, SourcePosition};
 use crate::level::Levels;
 use crate::member::NodeRecord;
 use crate::network::{
@@ -292,6 +294,67 @@ fn rows_for_undoing_and_for_reports_keep_their_form() {
         &ReportHead { revision: 9, time_ms: 5, declared: 4, entries: 3, images: 2, facts: Some(facts) },
     );
     golden("row-reported", Kind::Row, &added);
+}
+
+#[test]
+fn commands_and_rows_for_following_keep_their_form() {
+    let (name, source) = ("follow/a".parse::<crate::DocumentName>().expect("a name"), Uuid::from_u128(9));
+    let (scope, position) = (FollowScope(vec!["prod/**".into()]), Some(SourcePosition { revision: 8, changed_ms: 5 }));
+    let put = commands()
+        .into_iter()
+        .find_map(|(_, command)| if let Command::PutManifest(put) = command { Some(put) } else { None })
+        .expect("a manifest");
+    let push = crate::TagPush { time_ms: 5, revision: 7, actor: "alice".into() };
+    let changes =
+        [Mirrored::Manifest(digest("m"), true), Mirrored::Tag(put.tags[0].clone(), Some((digest("m"), push)))];
+    let lag = FollowLag {
+        contact_ms: 6,
+        waiting_until: 9,
+        waiting_since_ms: 4,
+        bytes: 3,
+        error: Some("no answer".into()),
+        is_denied: false,
+    };
+    let actions = [
+        FollowAction::Declare { document: 3, scope: scope.clone(), leads: false },
+        FollowAction::Bind(source),
+        FollowAction::Stop("restored".into()),
+        FollowAction::Lead,
+        FollowAction::HandOver(source),
+        FollowAction::Resume { source, position },
+        FollowAction::Advance {
+            base: 2,
+            changes: changes.map(|change| (put.repository.clone(), change)).into(),
+            postpones: true,
+            position,
+        },
+        FollowAction::Sweep(vec![(put.repository.clone(), digest("m"))]),
+        FollowAction::Store { put, time_ms: 5, is_partial: false },
+        FollowAction::Note { lag, coming: Some(vec![(1, 9)]) },
+        FollowAction::Copied(vec![(name.clone(), digest("text"))]),
+    ];
+    golden(
+        "commands-follow",
+        Kind::Entry,
+        &actions.map(|action| Command::Follow(Box::new(FollowCommand { name: name.clone(), since: 4, action }))),
+    );
+    let records =
+        [FollowRole::Following, FollowRole::Stopped("restored".into()), FollowRole::HandingOver, FollowRole::Leading]
+            .map(|role| FollowRecord {
+                name: name.clone(),
+                document: 3,
+                scope: scope.clone(),
+                role,
+                since: 4,
+                since_ms: 5,
+                source: Some(source),
+                position,
+                is_exact: true,
+                may_delete: false,
+                advanced: 6,
+                reached_ms: 7,
+            });
+    golden("row-follows", Kind::Row, &records.to_vec());
 }
 
 fn cursor() -> crate::Cursor {

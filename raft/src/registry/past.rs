@@ -7,7 +7,7 @@ use flotilla_storage::{Digest, Keyspace, StorageError};
 use super::Registry;
 use crate::cursor::Place;
 use crate::names::{RepositoryName, Tag};
-use crate::records::{Change, FormerManifest, ManifestRecord, TagVersion};
+use crate::records::{Change, Changed, FormerManifest, ManifestRecord, TagVersion};
 use crate::state_machine::journal::{CHANGES, envelopes};
 use crate::state_machine::keys;
 use crate::state_store::AppliedRow;
@@ -210,6 +210,35 @@ impl Registry {
     /// # Errors
     /// Damaged data.
     pub fn changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
+        self.changes_where(after, limit, |change| change.what != Changed::TagRenew)
+    }
+
+    /// As [`Registry::changes`], including tags that were only pushed again.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn all_changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
+        self.changes_where(after, limit, |_| true)
+    }
+
+    /// The last revision of which changes may be forgotten; 0 if none are.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn forgotten_until(&self) -> Result<u64, StorageError> {
+        let oldest = self.all_changes(Place::default(), 1)?.pop();
+        // The floor of the history also rises when a manifest is collected, and that of the changes is not known at all levels.
+        let before_oldest =
+            oldest.map_or(u64::MAX, |(place, _)| place.revision.saturating_sub(u64::from(place.number == 0)));
+        Ok(self.history_floor()?.min(before_oldest))
+    }
+
+    fn changes_where(
+        &self,
+        after: Place,
+        limit: usize,
+        is_wanted: fn(&Change) -> bool,
+    ) -> Result<Vec<(Place, Change)>, StorageError> {
         // The rows are read one after the other while apply continues. Of the changes made in the meantime, a later one
         // might be found and an earlier one missed, so they are left out.
         let applied: Option<AppliedRow> = self.row(&keys::applied())?;
@@ -222,7 +251,7 @@ impl Registry {
                 if place.revision > applied {
                     return Ok(changes);
                 }
-                if place > after {
+                if place > after && is_wanted(&change) {
                     changes.push((place, change));
                 }
                 if changes.len() == limit {

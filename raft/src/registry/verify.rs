@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::Registry;
 use crate::answer::Answer;
 use crate::cursor::Place;
+use crate::follow::{FollowLag, FollowRecord};
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::{
     BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer,
@@ -66,7 +67,7 @@ impl Registry {
                 keys::parse_held(key)?;
                 self.verify_as::<Parents>(key, stored)
             }
-            Keyspace::Use | Keyspace::Untagged | Keyspace::Pulled => {
+            Keyspace::Use | Keyspace::Untagged | Keyspace::Pulled | Keyspace::Postponed => {
                 keys::parse_held(key)?;
                 self.verify_as::<u64>(key, stored)
             }
@@ -134,6 +135,14 @@ impl Registry {
             self.verify_as::<RepositoryDeletion>(key, stored)
         } else if key.starts_with(&keys::report_heads()) {
             self.verify_as::<ReportHead>(key, stored)
+        } else if is(keys::follows()) {
+            self.verify_as::<Vec<FollowRecord>>(key, stored)
+        } else if key.starts_with(&keys::follow_lag("")) {
+            self.verify_as::<FollowLag>(key, stored)
+        } else if key.starts_with(&keys::follow_coming("")) {
+            self.verify_as::<Vec<(u64, u64)>>(key, stored)
+        } else if key.starts_with(&keys::follow_copied("")) {
+            self.verify_as::<Vec<(DocumentName, Digest)>>(key, stored)
         } else if key.starts_with(&keys::all_blocks()) {
             self.verify_as::<Vec<Digest>>(key, stored)
         } else if key.starts_with(&keys::all_blocked()) {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
-use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, reports};
+use super::{Applied, Reader, State, blocks, cursors, follows, garbage, keys, long_rows, reports};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, DocumentCondition};
 use crate::level;
@@ -62,6 +62,9 @@ pub(super) fn change(
         state.put(keys::kind_revision(name.kind()), &state.index())?;
         forget_versions(state, name, VERSIONS_MAX)?;
         cursors::follow_document(state, name, text.is_some())?;
+        if text.is_none() {
+            follows::forget(state, name)?;
+        }
         reports::follow_document(state, name, text.is_some())?;
     }
     for (block, digests) in blocked {

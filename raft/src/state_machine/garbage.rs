@@ -5,8 +5,8 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::uses::{drop_former, queue, queued_ms};
-use super::{Applied, State, blobs, blocks, history, keys, listings, sizes};
+use super::uses::{drop_former, queue, queued_ms, touch};
+use super::{Applied, State, blobs, blocks, follows, history, keys, listings, sizes};
 use crate::answer::{Collected, Outcome};
 use crate::level;
 use crate::names::RepositoryName;
@@ -55,6 +55,10 @@ pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> 
                         }
                         collected.manifests += 1;
                     }
+                }
+                // On a slow link, the other blobs of its image may take longer than any push.
+                Candidate::Link(repository, digest) if follows::is_behind(state, &repository)? => {
+                    let _touched = touch(state, &repository, &digest)?;
                 }
                 Candidate::Link(repository, digest) => {
                     blobs::remove_link(state, &repository, &digest, since_ms)?;

@@ -37,6 +37,19 @@ pub(super) fn tag_changed(
     record(state, what, repository, Some(tag), digest, previous)
 }
 
+/// Records that a tag has a new place in the order of pushes.
+pub(super) fn tag_renewed(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    tag: &Tag,
+    digest: Digest,
+) -> Result<(), StorageError> {
+    if state.level()? < level::FOLLOWS {
+        return Ok(());
+    }
+    record(state, Changed::TagRenew, repository, Some(tag), Some(digest), Some(digest))
+}
+
 /// Adds to the version that ends when the tag was last pushed. Pushing the same image again makes no new version.
 pub(super) fn keep_push(
     state: &mut State<'_>,
@@ -150,7 +163,7 @@ pub(super) fn forget(state: &mut State<'_>) -> Result<(), StorageError> {
         }
         left = left.saturating_sub(changes.len());
         for (Place { revision, .. }, change) in changes {
-            if let Some(tag) = &change.tag {
+            if let Some(tag) = change.tag.as_ref().filter(|_| change.what != Changed::TagRenew) {
                 forget_versions_before(state, &change, tag, revision)?;
             }
             floor = Some(revision);

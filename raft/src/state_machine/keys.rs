@@ -174,6 +174,36 @@ pub(crate) fn reports_requested() -> Vec<u8> {
     key(Keyspace::Meta, &[b"reports-requested"])
 }
 
+/// The row with the state of all `follow` documents.
+pub(crate) fn follows() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follows"])
+}
+
+/// The row with the lag of the `follow` document with this name.
+pub(crate) fn follow_lag(name: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follow-lag/", name.as_bytes()])
+}
+
+/// The row with the images that are on their way for it.
+pub(crate) fn follow_coming(name: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follow-coming/", name.as_bytes()])
+}
+
+/// The row with the documents that its source has.
+pub(crate) fn follow_copied(name: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follow-copied/", name.as_bytes()])
+}
+
+/// The row with the revision at which a follower learned that its source has deleted a manifest.
+pub(crate) fn postponed(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    key(Keyspace::Postponed, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
+}
+
+/// The prefix of a repository's [`fetched`] manifests.
+pub(crate) fn all_fetched(repository: &RepositoryName) -> Vec<u8> {
+    key(Keyspace::Fetched, &[repository.as_str().as_bytes(), &[0]])
+}
+
 /// The prefix of the rows of all blocks.
 pub(crate) fn all_blocks() -> Vec<u8> {
     key(Keyspace::Meta, &[b"blocks/"])

@@ -203,7 +203,9 @@ pub(super) fn remove(
     }
     state.delete_long(key)?;
     state.delete(keys::untagged(repository, digest));
-    for row in [keys::pulled(repository, digest), keys::fetched(repository, digest)] {
+    for row in
+        [keys::pulled(repository, digest), keys::fetched(repository, digest), keys::postponed(repository, digest)]
+    {
         if state.exists(&row)? {
             state.delete(row);
         }

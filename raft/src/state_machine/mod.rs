@@ -9,6 +9,7 @@ mod blobs;
 mod blocks;
 mod cursors;
 mod documents;
+mod follows;
 mod garbage;
 mod history;
 pub(crate) mod journal;
@@ -17,6 +18,7 @@ mod layout;
 mod listings;
 pub(crate) mod long_rows;
 mod manifests;
+mod mirror;
 mod pulls;
 mod reader;
 mod reports;
@@ -63,7 +65,11 @@ pub(crate) fn apply(state: &mut State<'_>, proposal: &Proposal) -> Result<Answer
 }
 
 fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
+    if let Some(refusal) = follows::refusal(state, &proposal.command)? {
+        return Ok(Err(refusal));
+    }
     match &proposal.command {
+        Command::Follow(command) => follows::change(state, command),
         Command::Found { cluster_id } => {
             if !state.exists(&keys::cluster_id())? {
                 state.put(keys::cluster_id(), cluster_id)?;

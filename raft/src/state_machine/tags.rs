@@ -55,6 +55,7 @@ pub(super) fn put(
     if let Some(former) = former.as_ref().filter(|former| former.digest == *digest) {
         if state.level()? >= level::PUSH_TIMES && state.time_ms() >= former.time_ms.saturating_add(AGAIN_MS) {
             state.put(key, &TagRecord { time_ms: state.time_ms(), ..former.clone() })?;
+            history::tag_renewed(state, repository, tag, *digest)?;
         }
         return Ok(());
     }

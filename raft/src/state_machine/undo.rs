@@ -121,7 +121,12 @@ fn revert(
     tags::replace(state, repository, tag, current.as_ref(), record.as_ref(), lineage)
 }
 
-fn withdraw(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
+/// Deletes a manifest, unless a tag, an index or a block needs it.
+pub(super) fn withdraw(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<(), StorageError> {
     let Some(record) = state.get(&keys::manifest(repository, digest))? else { return Ok(()) };
     let is_needed = state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
         || state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0)
