@@ -71,7 +71,7 @@ pub(crate) struct Config {
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: PathBuf,
 
-    /// Directory with the secrets that documents name. Those of issuers and hooks are in its subdirectories `issuers` and `hooks`
+    /// Directory with the secrets that documents name. Those of issuers, hooks and other sites are in its subdirectories `issuers`, `hooks` and `follow`
     #[arg(long, value_name = "DIR", default_value = "/etc/flotilla/secrets")]
     pub(crate) secrets_dir: PathBuf,
 

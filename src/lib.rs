@@ -13,6 +13,7 @@ mod config;
 mod documents;
 mod escape;
 mod feed;
+mod follow;
 mod health;
 mod hooks;
 mod http;

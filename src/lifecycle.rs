@@ -325,6 +325,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.inspector.start(&node.tasks);
     node.fetcher.start(&node.tasks);
     node.hooks.start(&node.tasks);
+    node.follows.start(&node.tasks);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
     let (mut began, mut recognised) = (Instant::now(), Instant::now());
     loop {

@@ -13,6 +13,7 @@ use crate::cluster::settings::MemberSettings;
 use crate::config::{Auth, Config};
 use crate::documents::in_force::InForce;
 use crate::feed::Feed;
+use crate::follow::Follows;
 use crate::hooks::Hooks;
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
@@ -61,6 +62,8 @@ pub(crate) struct Node {
     pub(crate) guard: Data<Guard>,
     pub(crate) feed: Feed,
     pub(crate) hooks: Hooks,
+    /// Copies the repositories of other sites.
+    pub(crate) follows: Follows,
     /// The metrics of the client port.
     pub(crate) requests: RequestMetrics,
     /// The audit log, unless clients need not log in.
@@ -127,6 +130,7 @@ impl Node {
             settings: MemberSettings::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
             hooks: Hooks::new(consensus.clone(), documents.clone(), config.clone()),
+            follows: Follows::new(blobs.clone(), oci.clone(), upkeep.clone()),
             peers: blobs.peers().clone(),
             config,
             consensus,

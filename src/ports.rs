@@ -241,7 +241,12 @@ async fn distribution(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let route = request.extensions_mut().remove::<Route>().ok_or_else(HttpError::no_such_endpoint)?;
-    upstream::serve(&node.fetcher, &request, route, payload).await
+    let followed = node.follows.check_request(&route, request.method())?;
+    let served = upstream::serve(&node.fetcher, &request, route, payload).await;
+    match followed {
+        Some(read) => served.map_err(|error| node.follows.explain(&read, error)),
+        None => served,
+    }
 }
 
 #[cfg(test)]

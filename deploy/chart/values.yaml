@@ -157,6 +157,8 @@ secretFiles:
   issuers: ""
   # A Secret with the URLs, tokens and keys of hooks. See docs/hooks.md
   hooks: ""
+  # A Secret with the logins at the sites that this one follows. See docs/second-site.md
+  follow: ""
 
 # Regular backups of everything, to an S3 bucket or a volume. See docs/backup.md
 backup:

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_raft::RepositoryName;
+use flotilla_raft::follow::FollowScope;
 
 use super::Access;
 use super::accounts::{Accounts, Identity, Reason};
@@ -117,6 +118,19 @@ impl Client {
     /// Whether the access rules allow this, whatever its access token is for.
     pub(crate) fn is_permitted(&self, needed: Permission, repository: Option<&RepositoryName>) -> bool {
         self.accounts.as_ref().is_none_or(|accounts| accounts.reason(&self.identity, needed, repository).is_some())
+    }
+
+    /// Whether it may follow a repository, or everything that `PATH/**` or `**` can ever match.
+    pub(crate) fn may_follow(&self, pattern: &str) -> bool {
+        if let Ok(name) = pattern.parse() {
+            return self.may(Permission::Follow, Some(&name));
+        }
+        let granted = self.accounts.iter().flat_map(|accounts| accounts.granted(&self.identity));
+        let granted = granted.filter_map(|(may, pattern)| {
+            pattern.filter(|it| may == Permission::Follow && (*it == "**" || it.ends_with("/**")))
+        });
+        self.may(Permission::Admin, None)
+            || (!self.has_token() && FollowScope(granted.map(str::to_owned).collect()).covers(pattern))
     }
 
     /// What the access rules allow it, as in `push payments/**`.

@@ -86,7 +86,7 @@ impl Scopes {
             Permission::Pull => Action::Pull,
             Permission::Push => Action::Push,
             Permission::Manage => Action::Delete,
-            Permission::Report | Permission::Audit | Permission::Admin => return false,
+            _ => return false,
         };
         match repository {
             None => self.catalog && action == Action::Pull,
@@ -104,7 +104,7 @@ pub(crate) fn scope(needed: Permission, repository: Option<&RepositoryName>) -> 
         Permission::Pull => "pull",
         Permission::Push => "pull,push",
         Permission::Manage => "delete",
-        Permission::Report | Permission::Audit | Permission::Admin => return None,
+        _ => return None,
     };
     Some(format!("repository:{repository}:{actions}"))
 }

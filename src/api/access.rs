@@ -53,7 +53,8 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
     }
     let needed = query(request, "may").and_then(|name| clap::ValueEnum::from_str(&name, false).ok());
-    let needed: Permission = needed.ok_or_else(|| refused("may must be pull, push, manage, report, audit or admin"))?;
+    let needed: Permission = needed
+        .ok_or_else(|| refused("may must be pull, push, manage, follow, follow-accounts, report, audit or admin"))?;
     let repository = query(request, "repository").filter(|name| !name.is_empty());
     let repository = repository.map(|name| name.parse::<RepositoryName>()).transpose()?;
     let Explained { reason, exists, rule, near_miss } =

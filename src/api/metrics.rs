@@ -87,6 +87,7 @@ fn page(node: &Node) -> String {
     node.admission.metrics.register(&mut registry);
     node.running.register(&mut registry);
     node.hooks.register(&mut registry);
+    node.follows.register(&mut registry);
     node.secret.register(&mut registry);
     node.fetcher.metrics().register(&mut registry);
     node.upkeep.scrub().register(&mut registry);

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::repositories::SizedRepository;
+use crate::follow::FollowStatus;
 use crate::health::members::{NodeStatus, Role, voters_to_spare};
 use crate::health::tasks::TaskStatus;
 use crate::problems::{Problem, ProblemKind};
@@ -69,6 +70,9 @@ pub(crate) struct ClusterStatus {
     /// yesterday (UTC); missing if none did.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) growing: Vec<SizedRepository>,
+    /// The other sites that it follows; missing if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) follows: Vec<FollowStatus>,
     /// Whether the registry has no repositories and has never had an account; missing otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_empty: bool,
@@ -145,6 +149,7 @@ impl ClusterStatus {
             leader,
             nodes,
             growing: Vec::new(),
+            follows: Vec::new(),
             is_empty: false,
         }
     }

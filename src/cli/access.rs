@@ -53,7 +53,9 @@ impl AccessCommand {
             let (may, what) =
                 (if *allowed { "may" } else { "may not" }, repository.as_deref().unwrap_or("some repositories"));
             match permission {
-                Permission::Audit | Permission::Admin => format!("{who} {may} {permission}: {reason}"),
+                Permission::FollowAccounts | Permission::Audit | Permission::Admin => {
+                    format!("{who} {may} {permission}: {reason}")
+                }
                 Permission::Report => {
                     format!("{who} {may} report for {}: {reason}", repository.as_deref().unwrap_or("some clusters"))
                 }

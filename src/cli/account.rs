@@ -16,13 +16,14 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::api::{self, Node, Query};
-use super::documents::texts;
+use super::documents::{tell_warnings, texts};
 use super::output::{Table, complain, table};
 use super::password::ask;
 use crate::access::passwords::hashed;
 use crate::access::token::new_robot_token;
 use crate::access::{ADMINS, Login};
 use crate::api::account::{AccountChanged, PasswordChange, Profile, Revocation};
+use crate::api::documents::DocumentChanges;
 use crate::documents::account::{Robot, RobotToken, TOKENS_MAX, User, is_name};
 use crate::documents::source::keeping_source;
 use crate::timestamp::{now, rfc3339};
@@ -418,7 +419,9 @@ async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow
         !is_new || answer.status() != StatusCode::PRECONDITION_FAILED,
         "this account already exists: choose another name, or create a new password or token for it"
     );
-    api::accepted(answer).await?;
+    let done = api::accepted(answer).await?.json::<DocumentChanges>().await;
+    // The new password or token must be printed, even if the response cannot be read.
+    done.iter().filter(|_| !is_new).flat_map(|done| &done.changes).for_each(tell_warnings);
     if !node.has_login() {
         complain("note: this cluster did not ask for a login; with auth = off, accounts have no effect");
     }

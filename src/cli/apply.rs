@@ -20,7 +20,7 @@ use crate::documents::{Document, files, join, parse_stored, removals};
 use crate::values::text;
 
 /// Apply documents from files: all of them or none. They are settings, policies, signers, blocks, access
-/// rules, retention rules with quotas, issuers, accounts, hooks and clusters.
+/// rules, retention rules with quotas, issuers, accounts, hooks, and other clusters and sites.
 ///
 /// Each replaces the whole document with its name; other documents only change with --prune. In a terminal, the command asks before
 /// it removes immutable tags, quotas, retention rules, access rules, or parts of an enforced policy, before it

@@ -12,7 +12,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 10] = [
     ("Find and ship images", &["repository", "tag", "inspect", "promote"]),
     ("Manage images", &["watch", "hook", "retention", "gc", "block", "unblock", "undo"]),
     ("Control access", &["user", "robot", "access", "audit"]),
-    ("Back up and migrate", &["export", "import"]),
+    ("Back up and migrate", &["export", "import", "follow"]),
     ("Work with Kubernetes", &["policy", "running", "reporter", "node-setup", "credential-provider"]),
     ("Set up your shell", &["completions"]),
 ];

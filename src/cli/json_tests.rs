@@ -4,7 +4,7 @@ use clap::{Command, CommandFactory as _};
 
 /// Commands that print no data.
 const WITHOUT_JSON: [(&str, &[&str]); 4] = [
-    ("It runs until it is stopped, and prints a log", &["serve", "dev", "node-setup"]),
+    ("It runs until it is stopped, and prints a log", &["serve", "dev", "node-setup", "reporter run"]),
     ("It prints a format that another program defines", &["secret new", "ca", "completions", "credential-provider"]),
     (
         "It only confirms what it was told to do",

@@ -20,6 +20,7 @@ mod dev;
 mod documents;
 mod drill;
 mod exposure;
+mod follow;
 mod former;
 mod fsck;
 mod gc;
@@ -138,6 +139,8 @@ enum Command {
     Undo(undo::Undo),
     #[command(subcommand)]
     Reporter(reporter::ReporterCommand),
+    #[command(subcommand)]
+    Follow(follow::SiteCommand),
     Watch(watch::Watch),
     Completions(completions::Completions),
 }
@@ -207,6 +210,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Promote(promote) => promote.run(),
         Command::Undo(undo) => undo.run(),
         Command::Reporter(reporter) => reporter.run(),
+        Command::Follow(follow) => follow.run(),
         Command::Watch(watch) => watch.run(),
         Command::Completions(completions) => completions.run(Cli::command()),
     };

@@ -124,9 +124,14 @@ fn render(status: &ClusterStatus) -> String {
     let heads = ["name", "id", "role", "zone", "url", "version", "lag", "blob files", "missing", "secret", "state"];
     let mut table = table(heads);
     table.add_rows(status.nodes.iter().map(row));
+    let follows = if status.follows.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}\n\n", super::follow::overview(&status.follows))
+    };
     let empty = "The registry is empty. If you expected images, check `data_dir` on the node that had them.\n";
     format!(
-        "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}{}{}{}",
+        "cluster {}  leader {leader}  term {}  commit index {}{level}\n{}\n{}{follows}{}{}{}",
         status.cluster_id,
         status.term,
         status.commit_index,

@@ -29,7 +29,7 @@ pub(crate) const ANONYMOUS: &str = "anonymous";
 /// What a client may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, clap::ValueEnum)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum Permission {
     /// Read a repository.
     Pull,
@@ -37,6 +37,10 @@ pub(crate) enum Permission {
     Push,
     /// Delete from it and roll it back.
     Manage,
+    /// Copy a repository to another site, with all blocks.
+    Follow,
+    /// Copy the accounts and access rules there as well.
+    FollowAccounts,
     /// Report what another Kubernetes cluster runs.
     Report,
     /// See the state of the cluster, the documents and the audit records.
@@ -46,9 +50,12 @@ pub(crate) enum Permission {
 }
 
 impl Permission {
-    /// Whether this permission includes another one. `report` and `audit` include nothing else.
+    /// Whether this permission includes another one.
     pub(crate) fn includes(self, other: Self) -> bool {
-        self == other || self == Self::Admin || (self <= Self::Manage && self > other)
+        self == other
+            || self == Self::Admin
+            || (self <= Self::Manage && self > other)
+            || (self, other) == (Self::Follow, Self::Pull)
     }
 }
 
@@ -59,6 +66,8 @@ impl fmt::Display for Permission {
             Self::Push => "push",
             Self::Manage => "manage",
             Self::Report => "report",
+            Self::Follow => "follow",
+            Self::FollowAccounts => "follow-accounts",
             Self::Audit => "audit",
             Self::Admin => "admin",
         })
@@ -92,9 +101,10 @@ struct WrittenRule {
     #[cfg_attr(test, schema(value_type = Vec<stand_ins::Subject>, min_items = 1))]
     who: Vec<String>,
     /// The permission. `push` includes `pull`, `manage` includes both, and `admin` includes everything. `audit` shows
-    /// the state of the cluster, the documents and the audit log. `report` only allows reports about `clusters`.
+    /// the state of the cluster, the documents and the audit log. `report` only allows reports about `clusters`. `follow`,
+    /// which includes `pull`, and `follow-accounts` are for a second site.
     may: Permission,
-    /// The repositories. Required for `pull`, `push` and `manage`. Not allowed for `audit` and `admin`, which apply to
+    /// The repositories. Required for `pull`, `push`, `manage` and `follow`. Not allowed for the others, which apply to
     /// the whole registry.
     #[serde(default)]
     #[cfg_attr(test, schema(value_type = Vec<stand_ins::Glob>))]
@@ -134,10 +144,9 @@ impl AccessRules {
     pub(super) fn read(text: &str, is_new: bool) -> Result<Self, InvalidDocument> {
         let Written { name, delegations, rules, .. } = yaml(text)?;
         let part = Part::new(name, delegations)?;
-        let is_global =
-            |rule: &WrittenRule| matches!(rule.may, Permission::Admin | Permission::Audit | Permission::Report);
+        let is_global = |rule: &WrittenRule| rule.may > Permission::Manage;
         if let Some(number) = rules.iter().position(is_global).filter(|_| part.name.is_some()) {
-            let reason = "admin, audit and report apply to the whole registry, so only the document without a name can grant them";
+            let reason = "only the document without a name can grant more than pull, push and manage";
             return Err(InvalidDocument(format!("rules[{number}].may: {reason}")));
         }
         let document = part.name.as_ref().map_or("access".to_owned(), |name| format!("access/{name}"));
@@ -168,7 +177,12 @@ impl AccessRules {
 
     /// The lowest level of the state at which all nodes know its permissions.
     pub(super) fn level(&self) -> u32 {
-        if self.0.iter().any(|rule| rule.may == Permission::Report) { level::REPORTERS } else { level::FIRST }
+        let level = |rule: &Rule| match rule.may {
+            Permission::Report => level::REPORTERS,
+            Permission::Follow | Permission::FollowAccounts => level::FOLLOWS,
+            _ => level::FIRST,
+        };
+        self.0.iter().map(level).max().unwrap_or(level::FIRST)
     }
 
     pub(super) fn references(&self) -> References {
@@ -257,10 +271,12 @@ impl WrittenRule {
             ));
         }
         match may {
-            Permission::Admin | Permission::Audit if !repositories.is_empty() => {
+            Permission::FollowAccounts | Permission::Admin | Permission::Audit if !repositories.is_empty() => {
                 return Err(format!("repositories: {may} applies to the whole registry; remove this field"));
             }
-            Permission::Pull | Permission::Push | Permission::Manage if repositories.is_empty() => {
+            Permission::Pull | Permission::Push | Permission::Follow | Permission::Manage
+                if repositories.is_empty() =>
+            {
                 return Err("repositories: name at least one pattern, such as team/** or ** for all".to_owned());
             }
             _ => {}

@@ -50,6 +50,11 @@ impl ImageRules {
         self.registry_names.contains(registry)
     }
 
+    /// Whether any host is known to be this registry.
+    pub(crate) fn has_names(&self) -> bool {
+        !self.registry_names.is_empty()
+    }
+
     /// Whether a rule makes this tag immutable.
     pub(crate) fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
         self.rules.immovable(repository, tag).is_some()

@@ -8,6 +8,7 @@
 //! | revocations | All personal tokens and sessions are refused |
 //! | hook | It sends nothing, and keeps its position |
 //! | cluster | It is still expected, at the default interval |
+//! | follow | It copies nothing, and its repositories stay as they are |
 //! | policy | It objects to every image in its namespaces |
 //! | retention, settings, block | What depends on it fails with [`DocumentError::Unreadable`] |
 //!
@@ -25,6 +26,7 @@ use super::account::{Robot, User};
 use super::block::{Block, Blocks};
 use super::cluster::ExpectedCluster;
 use super::delegation::is_retention;
+use super::follow::Follow;
 use super::hook::Hook;
 use super::issuer::Issuer;
 use super::policy::Policy;
@@ -56,6 +58,7 @@ struct Kinds {
     blocks: OfKind<Block>,
     signers: OfKind<Signer>,
     hooks: OfKind<Hook>,
+    follows: OfKind<Follow>,
     clusters: OfKind<ExpectedCluster>,
     default_settings: Arc<Settings>,
     /// The blocks that were read last, with their index.
@@ -203,6 +206,11 @@ impl InForce {
         self.0.clusters.readable(registry)
     }
 
+    pub(crate) fn follows(&self, registry: &Registry) -> Result<Vec<(DocumentName, Versioned<Follow>)>, StorageError> {
+        let stored = self.0.follows.at(registry, NOW)?;
+        Ok(stored.iter().filter_map(|stored| Some((stored.name.clone(), stored.versioned().ok()?))).collect())
+    }
+
     /// `None` if the document is unreadable.
     pub(crate) fn revocations(&self, registry: &Registry) -> Result<Option<Arc<Revocations>>, StorageError> {
         let stored = self.0.revocations.at(registry, NOW)?;
@@ -242,6 +250,7 @@ impl InForce {
             blocks,
             signers,
             hooks,
+            follows,
             clusters,
             default_settings: _,
             indexed_blocks: _,
@@ -259,6 +268,7 @@ impl InForce {
             blocks.reviews(registry)?,
             signers.reviews(registry)?,
             hooks.reviews(registry)?,
+            follows.reviews(registry)?,
             clusters.reviews(registry)?,
         ];
         Ok(all.into_iter().flatten().collect())
@@ -345,6 +355,7 @@ kinds! {
     "block": Block = |text, _| Block::parse(text);
     "signer": Signer = |text, _| Signer::parse(text);
     "cluster": ExpectedCluster = |text, _| ExpectedCluster::parse(text);
+    "follow": Follow = |text, _| Follow::parse(text);
     "hook": Hook = |text, _| Hook::parse(text);
 }
 

@@ -75,7 +75,10 @@ fn errors_of_the_parser_name_their_cause() {
         ("kind: access\nrules:\n- *\n".into(), "in quotes at line 3"),
         ("kind:\u{a0}access".into(), "no-break space with an ordinary one at line 1"),
         ("```yaml\nkind: access\n```".into(), "Markdown fence"),
-        (access("may: [pull]"), "expected one of pull, push, manage, audit, admin, not a list at line 3"),
+        (
+            access("may: [pull]"),
+            "expected one of pull, push, manage, follow, follow-accounts, report, audit, admin, not a list at line 3",
+        ),
         ("kind: retention\nrules: [{repositories: a, keep_newest: all}]".into(), "expected a whole number"),
         ("kind: policy\nname: a\nnamespaces: prod".into(), "expected a list at line 3"),
         ("kind: policy\nname:\nmode: warn".into(), "a value is missing"),

@@ -17,6 +17,7 @@ pub(crate) mod delegation;
 pub(crate) mod demand;
 pub(crate) mod exception;
 pub(crate) mod files;
+pub(crate) mod follow;
 pub(crate) mod former_tag;
 pub(crate) mod hook;
 pub(crate) mod identity;
@@ -58,6 +59,7 @@ use access::AccessRules;
 use account::{Robot, User};
 use block::Block;
 use cluster::ExpectedCluster;
+use follow::Follow;
 use hook::Hook;
 use issuer::Issuer;
 use policy::Policy;
@@ -99,6 +101,7 @@ enum Kind {
     Revocations,
     Hook,
     Cluster,
+    Follow,
 }
 
 /// The field that all kinds have.
@@ -152,7 +155,7 @@ impl Document {
             yaml(padded).map_err(|InvalidDocument(reason)| match reason.contains("missing field `kind`") {
                 true => InvalidDocument(format!(
                     "line {line}: begin the document with its kind: settings, policy, access, user, robot, issuer, \
-                 retention, block, signer, revocations, hook or cluster"
+                 retention, block, signer, revocations, hook, cluster or follow"
                 )),
                 false => InvalidDocument(reason),
             })?;
@@ -240,6 +243,11 @@ impl Document {
                 let cluster = ExpectedCluster::parse(padded).map_err(|invalid| at("cluster", &invalid))?;
                 level = level::REPORTERS;
                 (format!("cluster/{}", cluster.name), None)
+            }
+            Kind::Follow => {
+                let follow = Follow::parse(padded).map_err(|invalid| at("follow", &invalid))?;
+                level = level::FOLLOWS;
+                (format!("follow/{}", follow.name), None)
             }
             Kind::Revocations => {
                 Revocations::parse(padded).map_err(|invalid| at("revocations", &invalid))?;
@@ -402,7 +410,7 @@ mod tests {
             (format!("{SETTINGS}---\nname: prod\n"), "line 4: begin the document with its kind: "),
             (
                 format!("{SETTINGS}---\nkind: polcy\n"),
-                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer, revocations, hook at line 4",
+                "`polcy`, expected one of settings, policy, access, user, robot, issuer, retention, block, signer, revocations, hook, cluster, follow at line 4",
             ),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "unknown field `rule`"),
             (format!("{SETTINGS}---\n{POLICY}rule: []\n"), "at line 8"),

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
 use super::spelling::MAY_BE_EMPTY;
-use super::{access, account, block, cluster, hook, issuer, policy, retention, revocations, settings, signer};
+use super::{access, account, block, cluster, follow, hook, issuer, policy, retention, revocations, settings, signer};
 
 /// The schema of each kind.
 pub(crate) fn kinds() -> Map<String, Value> {
@@ -22,6 +22,7 @@ pub(crate) fn kinds() -> Map<String, Value> {
         kind::<block::Block>("block"),
         kind::<hook::WrittenHook>("hook"),
         kind::<cluster::ExpectedCluster>("cluster"),
+        kind::<follow::WrittenFollow>("follow"),
     ])
 }
 

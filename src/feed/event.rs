@@ -54,7 +54,7 @@ pub(crate) struct MessageContent {
 impl Message {
     pub(crate) fn new(place: Place, change: Change) -> Self {
         let event = match change.what {
-            Changed::TagPut => "tag.put",
+            Changed::TagPut | Changed::TagRenew => "tag.put",
             Changed::TagDelete => "tag.delete",
             Changed::ManifestPut => "manifest.put",
             Changed::ManifestDelete => "manifest.delete",

@@ -17,6 +17,7 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = quotas(node)?;
     found.extend(node.hooks.problems()?);
     found.extend(node.upkeep.reporters().problems()?);
+    found.extend(node.follows.problems()?);
     found.extend(ending_exceptions(node)?);
     found.extend(outdated_roots(node)?);
     for (robot, ends) in

@@ -32,6 +32,7 @@ use crate::timestamp::now;
 use delivery::Delivery;
 use events::{About, HookEvent};
 use formats::Notification;
+pub(crate) use sender::NoLinkLocal;
 use sender::Sender;
 pub(crate) use status::HookStatus;
 

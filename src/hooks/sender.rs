@@ -162,7 +162,7 @@ async fn beginning(mut response: Response) -> String {
 }
 
 /// Looks up names, and refuses those with a link-local address.
-struct NoLinkLocal;
+pub(crate) struct NoLinkLocal;
 
 impl Resolve for NoLinkLocal {
     fn resolve(&self, name: Name) -> Resolving {

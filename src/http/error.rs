@@ -317,7 +317,7 @@ impl From<Refusal> for HttpError {
             Refusal::BlobUnknown => Self::not_found(Code::BlobUnknown, message),
             Refusal::ContentMissing(digests) => content_missing(&digests),
             Refusal::ConditionFailed { current, .. } => condition_failed(message, current),
-            Refusal::TagImmutable { .. } | Refusal::Blocked { .. } => {
+            Refusal::TagImmutable { .. } | Refusal::Followed { .. } | Refusal::Blocked { .. } => {
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
             }
             Refusal::MediaTypeDiffers { .. } => Self::bad_request(Code::ManifestInvalid, message),
@@ -328,7 +328,9 @@ impl From<Refusal> for HttpError {
             }
             Refusal::InChange { number, refusal } => Self::from(*refusal).in_change(number),
             Refusal::NodeUnknown => Self::not_found(Code::Unsupported, message),
-            Refusal::OtherDraining { .. } | Refusal::NobodyRemains => Self::conflict(message),
+            Refusal::OtherDraining { .. } | Refusal::NobodyRemains | Refusal::FollowConflict(_) => {
+                Self::conflict(message)
+            }
             Refusal::BlobInUse => {
                 // A deleted manifest counts as well if the blob was pushed again after it.
                 let message =
@@ -347,7 +349,9 @@ impl From<Refusal> for HttpError {
                 let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message).detail(detail)
             }
-            Refusal::HoldersGone | Refusal::PromiseExpired | Refusal::RepositoryDeleting => Self::unavailable(message),
+            Refusal::HoldersGone | Refusal::PromiseExpired | Refusal::RepositoryDeleting | Refusal::HandingOver => {
+                Self::unavailable(message)
+            }
             Refusal::RequestExpired => outcome_unknown(),
         }
     }

@@ -15,6 +15,7 @@ const OPEN: Needed = None;
 const PULL: Needed = Some(Permission::Pull);
 const PUSH: Needed = Some(Permission::Push);
 const MANAGE: Needed = Some(Permission::Manage);
+const FOLLOW: Needed = Some(Permission::Follow);
 const REPORT: Needed = Some(Permission::Report);
 const AUDIT: Needed = Some(Permission::Audit);
 const ADMIN: Needed = Some(Permission::Admin);
@@ -124,6 +125,15 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/undo", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/clusters", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/clusters/{name}/report", CaughtUp, &[("GET", REPORT), ("PUT", REPORT)]),
+        Resource::new("/api/v1/follows", CaughtUp, &[("GET", OPEN)]).personal(),
+        Resource::new("/api/v1/follows/{name}/take-over", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/follows/{name}/hand-over", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/follows/{name}/resume", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/source/site", CaughtUp, &[("GET", FOLLOW)]),
+        Resource::new("/api/v1/source/changes", CaughtUp, &[("GET", FOLLOW)]),
+        Resource::new("/api/v1/source/inventory", CaughtUp, &[("GET", FOLLOW)]),
+        Resource::new("/api/v1/source/manifest", CaughtUp, &[("GET", FOLLOW)]),
+        Resource::new("/api/v1/source/documents", CaughtUp, &[("GET", FOLLOW)]),
         Resource::new("/api/v1/tags/{repository}", CaughtUp, &[("GET", PULL)]),
         // These name their repositories in the body and the query.
         Resource::new("/api/v1/inspection", CaughtUp, &[("GET", PULL)]),

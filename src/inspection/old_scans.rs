@@ -90,6 +90,9 @@ impl Examiner {
             let page = self.registry().repositories(after.as_ref().map(RepositoryName::as_str), PAGE)?;
             for repository in &page {
                 let Some(kept) = rules.kept_scans(repository) else { continue };
+                if self.registry().follow_of(repository)?.is_some() {
+                    continue;
+                }
                 for subject in self.subjects_with_more(repository, kept)? {
                     self.add_old_scans(repository, subject, kept, &mut old)?;
                     if old.manifests.len() >= FOUND_MAX {

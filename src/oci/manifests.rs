@@ -281,6 +281,23 @@ pub(crate) async fn store(
     stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))
 }
 
+/// Verifies a manifest of another site, and stores it with the command that `command` makes.
+///
+/// # Errors
+/// Those of a push, except for a refusal, which is in the answer.
+pub(crate) async fn store_with(
+    oci: &Oci,
+    repository: &RepositoryName,
+    digest: Digest,
+    media_type: String,
+    bytes: Bytes,
+    command: impl Fn(Box<ManifestPut>) -> Command,
+) -> Result<Answer, HttpError> {
+    let (_, document) =
+        examine(oci, &Reference::Digest(digest), ManifestSource::Served, Some(media_type), bytes.clone()).await?;
+    propose(oci, described(repository, digest, &bytes, document), &bytes, command).await
+}
+
 /// The tags that a PUT by digest also sets (specification, end-7b).
 fn tag_parameters(request: &HttpRequest) -> Result<Vec<Tag>, HttpError> {
     let values = query_all(request, "tag");

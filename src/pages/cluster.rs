@@ -81,6 +81,13 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
                 td.number { (reports.get(&node.id).map_or("–".to_owned(), |report| ByteSize(report.free_bytes).to_string())) }
             } } }
         } }
+        @if !status.follows.is_empty() {
+            h2 { "Other sites" }
+            div.scroll { table {
+                thead { tr { th { "Follow" } th { "State" } th { "Revision" } th { "Lag" } th { "Error" } } }
+                tbody { @for follow in &status.follows { tr { @for cell in follow.cells() { td.wrap { (cell) } } } } }
+            } }
+        }
         h2 { "Commands" }
         dl.commands {
             dt { "Show this in a terminal" } dd { code.run { "flotilla status" } }

@@ -86,7 +86,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
             input #who name="who" value=(who.unwrap_or_default()) placeholder="user:alice" required size="18";
             label for="may" { "may" }
             select #may name="may" {
-                @for name in ["pull", "push", "manage", "report", "audit", "admin"] { option selected[name == may] { (name) } }
+                @for name in ["pull", "push", "manage", "follow", "follow-accounts", "report", "audit", "admin"] { option selected[name == may] { (name) } }
             }
             input name="repository" value=(repository.unwrap_or_default()) placeholder="team/app" aria-label="Repository" size="18";
             button { "Check" }
@@ -270,7 +270,7 @@ pub(super) async fn of_repository(
 ) -> Result<Markup, HttpError> {
     let client = view.client();
     let sees_all = client.may(Permission::Audit, None);
-    let own = [Permission::Admin, Permission::Manage, Permission::Push, Permission::Pull];
+    let own = [Permission::Admin, Permission::Manage, Permission::Push, Permission::Follow, Permission::Pull];
     let own = own.into_iter().find(|permission| client.may(*permission, Some(&repository)));
     let own = own.map_or_else(String::new, |permission| permission.to_string());
     let untagged_ms = node.consensus.rules().untagged_after_ms(&repository);

@@ -68,6 +68,10 @@ kinds! {
     HookFailing = "hook_failing",
     /// In the last day, a hook has missed events that were older than `history`.
     HookGap = "hook_gap",
+    /// A follower has failed to continue for ten seconds, or is five minutes behind its source.
+    FollowBehind = "follow_behind",
+    /// A follower waits for a decision or a permission, or a hand-over does not finish.
+    FollowStopped = "follow_stopped",
     /// In the last ten minutes, logins failed for a reason that an operator can fix.
     LoginsRefused = "logins_refused",
     /// In the last ten minutes, one client has filled something that all share, and had to give way.

@@ -239,7 +239,14 @@ fn in_use(
         let image = ImageReference::parse(text).ok();
         let repository = image.as_ref().and_then(|image| rules.repository_of(&image.registry, &image.repository));
         let mut named = image.as_ref().and_then(|image| image.digest);
-        if let (None, Some(repository), Some(tag)) = (named, &repository, image.and_then(|image| image.tag)) {
+        // Without `registry_names`, any host may be this registry.
+        let likely = repository.clone().or_else(|| {
+            image
+                .as_ref()
+                .filter(|_| usage.digests.is_empty() && !rules.has_names())
+                .map(|image| image.repository.clone())
+        });
+        if let (None, Some(repository), Some(tag)) = (named, &likely, image.and_then(|image| image.tag)) {
             named = registry.tag(repository, &tag)?.map(|record| record.digest);
         }
         let waiting =

@@ -152,10 +152,7 @@ impl Touched {
     /// Adds the tags that are still as the incident left them, although that change is forgotten.
     fn add_forgotten(&mut self, registry: &Registry, incident: &Incident) -> Result<(), StorageError> {
         let oldest = registry.changes(Place::default(), 1)?.pop();
-        // The floor of the history also rises when a manifest is collected, and that of the changes is not known at all levels.
-        let before_oldest =
-            oldest.as_ref().map_or(u64::MAX, |(place, _)| place.revision.saturating_sub(u64::from(place.number == 0)));
-        self.floor = registry.history_floor()?.min(before_oldest);
+        self.floor = registry.forgotten_until()?;
         let known_ms = oldest.map_or(registry.last_change_ms(), |(_, change)| Ok(change.time_ms))?;
         if self.floor == 0 || self.floor < *incident.revisions.start() || known_ms <= *incident.times_ms.start() {
             return Ok(());

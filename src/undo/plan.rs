@@ -62,11 +62,12 @@ impl UndoPlan {
             returning: BTreeMap::new(),
         };
         for ((repository, tag), last) in &touched.tags {
-            let hindrance = planner.revert(repository, tag, *last)?;
+            let hindrance = planner.unless_followed(repository, |planner| planner.revert(repository, tag, *last))?;
             planner.note(format!("{repository}:{tag}"), hindrance);
         }
         for ((repository, digest), trail) in &touched.manifests {
-            let hindrance = planner.take_back(repository, *digest, trail)?;
+            let hindrance =
+                planner.unless_followed(repository, |planner| planner.take_back(repository, *digest, trail))?;
             planner.note(format!("{repository}@{digest}"), hindrance);
         }
         planner.end_deletions()?;
@@ -88,6 +89,13 @@ impl UndoPlan {
 impl UndoPlanner<'_> {
     fn note(&mut self, name: String, hindrance: Option<String>) {
         self.plan.report.conflicts.extend(hindrance.map(|reason| UndoConflict { name, reason }));
+    }
+
+    fn unless_followed(&mut self, repository: &RepositoryName, plan: impl FnOnce(&mut Self) -> Hindrance) -> Hindrance {
+        match self.registry.follow_of(repository)? {
+            Some(record) => Ok(Some(format!("it follows another site ({})", record.name))),
+            None => plan(self),
+        }
     }
 
     fn step(&mut self, repository: &RepositoryName, action: UndoAction) {
@@ -241,10 +249,12 @@ impl UndoPlanner<'_> {
         while let Some((last, _)) = page.last() {
             for (repository, deletion) in &page {
                 if self.incident.covers(repository)
+                    && self.registry.follow_of(repository)?.is_none()
                     && self.incident.includes(deletion.began, deletion.time_ms, &deletion.actor)
                 {
                     let returns = |step: &UndoStep| step.repository == *repository;
-                    if !self.plan.steps.iter().any(returns) && self.registry.manifests(repository, None, 1)?.is_empty()
+                    if !self.plan.steps.iter().any(returns)
+                        && self.registry.manifests_beginning(repository, &[], 1)?.is_empty()
                     {
                         self.plan
                             .report

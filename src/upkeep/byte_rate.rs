@@ -9,20 +9,20 @@ const UNIT: u64 = 1024;
 
 /// A limit in bytes per second for everything that shares it. Unused capacity is kept for one second.
 #[derive(Debug)]
-pub(super) struct Rate {
+pub(crate) struct Rate {
     limiter: DefaultDirectRateLimiter,
     burst: u32,
 }
 
 impl Rate {
     /// Allows this many bytes per second, but at least [`UNIT`].
-    pub(super) fn new(bytes: u64) -> Self {
+    pub(crate) fn new(bytes: u64) -> Self {
         let burst = NonZeroU32::new(units(bytes)).unwrap_or(NonZeroU32::MIN);
         Self { limiter: RateLimiter::direct(Quota::per_second(burst)), burst: burst.get() }
     }
 
     /// Waits until this many bytes are allowed.
-    pub(super) async fn wait(&self, bytes: usize) {
+    pub(crate) async fn wait(&self, bytes: usize) {
         let mut left = units(bytes as u64);
         while left > 0 {
             let some = NonZeroU32::new(left.min(self.burst)).unwrap_or(NonZeroU32::MIN);

@@ -27,7 +27,7 @@ const ASK_EVERY: Duration = Duration::from_secs(60);
 pub(super) const COMMAND_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The same for the leader's own runs.
-pub(super) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
+pub(crate) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
 
 /// What this node may not list in Kubernetes, and when it last asked.
 #[derive(Default)]
@@ -144,7 +144,7 @@ impl Upkeep {
     ///
     /// # Errors
     /// One is silent or has not reported in time, so nothing may be deleted.
-    pub(super) async fn renew_reports(&self, patience: Duration) -> Result<bool, CollectError> {
+    pub(crate) async fn renew_reports(&self, patience: Duration) -> Result<bool, CollectError> {
         if self.reporters().all().await?.is_empty() {
             return Ok(false);
         }

@@ -27,10 +27,10 @@ use crate::documents::in_force::InForce;
 use crate::http::readiness::Readiness;
 use crate::kubernetes::{Installation, Kubernetes};
 use crate::reporters::Reporters;
-use byte_rate::Rate;
+pub(crate) use byte_rate::Rate;
 use confirmation::Questions;
-pub(crate) use in_use::InUse;
 use in_use::ListPermissions;
+pub(crate) use in_use::{InUse, LEADER_PATIENCE};
 use scrub::Scrub;
 
 pub(crate) use error::CollectError;

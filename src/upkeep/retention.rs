@@ -271,7 +271,7 @@ impl Upkeep {
         }
     }
 
-    /// Calls `each` for every repository that a retention rule or `collect_untagged` covers.
+    /// Calls `each` for every repository that a retention rule or `collect_untagged` covers, unless it follows another site.
     pub(super) fn each_repository(
         &self,
         rules: &RetentionRules,
@@ -283,7 +283,8 @@ impl Upkeep {
             let page = registry.repositories(after.as_ref().map(RepositoryName::as_str), PAGE)?;
             for repository in &page {
                 let kept = rules.kept(repository);
-                if kept.is_some() || self.consensus.rules().untagged_after_ms(repository).is_some() {
+                let is_covered = kept.is_some() || self.consensus.rules().untagged_after_ms(repository).is_some();
+                if is_covered && registry.follow_of(repository)?.is_none() {
                     each(repository, kept.as_ref())?;
                 }
             }
@@ -366,6 +367,10 @@ impl Upkeep {
         if is_recent(used_ms, within)
             || registry.pulls_recorded_since_ms()?.is_none_or(|since| is_recent(since, within))
         {
+            return Ok(true);
+        }
+        // The same goes for the pulls at a site that this one has taken over from.
+        if registry.follows()?.iter().any(|it| it.scope.covers(repository.as_str()) && is_recent(it.since_ms, within)) {
             return Ok(true);
         }
         for digest in ImageGraph::new(registry, repository).digests(*digest)? {

@@ -73,6 +73,7 @@ mod restarts;
 mod retention;
 mod running;
 mod scrub;
+mod second_site;
 mod secrets;
 mod shipped;
 mod signals;

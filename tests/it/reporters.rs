@@ -7,11 +7,12 @@ use serde_json::{Value, json};
 use crate::access::on_protected;
 use crate::fixture::{add, tags_of, want};
 
-const PATH: &str = "/api/v1/clusters/v1/report";
+pub(crate) const PATH: &str = "/api/v1/clusters/v1/report";
 
-async fn report(client: &Client, turn: &Value, identity: &str, tags: &[&str], status: u16) -> Result<()> {
+/// Reports that these tags of `team/app` are in use, or these digests.
+pub(crate) async fn report(client: &Client, turn: &Value, identity: &str, tags: &[&str], status: u16) -> Result<()> {
     let images = Vec::from_iter(
-        tags.iter().map(|tag| json!({"image": format!("reg.example/team/app:{tag}"), "namespace": "shop"})),
+        tags.iter().map(|tag| json!({"image": format!("reg.example/team/app{}{tag}", if tag.contains(':') { '@' } else { ':' }), "namespace": "shop"})),
     );
     let body = json!({
         "revision": turn["revision"], "time_ms": turn["time_ms"], "identity": identity,

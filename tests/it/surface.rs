@@ -140,6 +140,7 @@ async fn metrics_after_use(cluster: &Cluster) -> Result<String> {
     handle.stop(false).await;
 
     client.apply("{kind: hook, name: a, url_file: a}").await?;
+    client.apply(&format!("{{kind: follow, name: a, repositories: [followed], urls: {:?}}}", cluster.urls())).await?;
     cluster.api_server()?.call(Hook::Validate, &pod("default", &["hub.example/app:v1"])).await?;
     let page = client.get("/metrics").await?.expect(&[200])?.text();
     ensure!(page.contains("flotilla_upstream_rate_limit_remaining{"), "{page}");

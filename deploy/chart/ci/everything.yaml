@@ -9,7 +9,7 @@ httpRoute: {enabled: true, parentRefs: [{name: public, namespace: gateways}]}
 monitoring: {enabled: true, labels: {release: prometheus}}
 admission: {enabled: true, excludedNamespaces: [cert-manager, longhorn-system]}
 upstreams: {credentials: hub}
-secretFiles: {issuers: issuers, hooks: hooks}
+secretFiles: {issuers: issuers, hooks: hooks, follow: follow}
 backup: {enabled: true, bucket: "s3://backups/registry", credentials: backup, url: "https://registry.example.com"}
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: [{key: storage, operator: Exists}]

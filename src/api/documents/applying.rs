@@ -2,6 +2,7 @@
 
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
+use flotilla_raft::follow::FollowRole;
 use flotilla_raft::{Command, DocumentCondition, DocumentName, Refusal, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
@@ -9,6 +10,7 @@ use tokio::sync::Mutex;
 use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
 use crate::documents::delegation::is_retention;
+use crate::documents::follow::Follow;
 use crate::documents::in_force::DocumentError;
 use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
@@ -118,11 +120,12 @@ pub(super) async fn put_on_terms(
 ) -> Result<Vec<ChangedDocument>, HttpError> {
     node.consensus.read_barrier().await?;
     let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
-    let now_ms = node.consensus.now_ms();
+    let (now_ms, gone) = (node.consensus.now_ms(), deleted.clone());
     // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
     let merged_at = documents.iter().any(|it| it.name.kind() == "revocations").then(|| node.consensus.applied_index());
     let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
     let (mut changes, differing) = blocking_http(move || {
+        check_follows(&registry, &documents, &gone)?;
         let defined = in_force.defined_with(&registry, &documents)?;
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
         for mut document in documents {
@@ -170,6 +173,26 @@ pub(super) async fn put_on_terms(
     let revision = commit(node, differing, deleted, condition).await?;
     made.into_iter().for_each(|change| change.revision = revision);
     Ok(changes)
+}
+
+/// Refuses two documents that would follow the same repository. The second would never take effect. Blocks.
+fn check_follows(registry: &Registry, documents: &[Document], deleted: &[DocumentName]) -> Result<(), HttpError> {
+    let (leading, mut kept): (Vec<_>, Vec<_>) =
+        registry.follows()?.into_iter().partition(|it| it.role == FollowRole::Leading);
+    kept.retain(|it| !deleted.contains(&it.name) && documents.iter().all(|document| document.name != it.name));
+    let mut scopes = Vec::from_iter(kept.into_iter().map(|it| (it.name, it.scope)));
+    for Document { name, text, .. } in
+        documents.iter().filter(|it| it.name.kind() == "follow" && leading.iter().all(|other| other.name != it.name))
+    {
+        let scope = Follow::parse(text).map_err(refused)?.scope;
+        if let Some((other, _)) = scopes.iter().find(|(_, other)| other.overlaps(&scope)) {
+            return Err(refused(format_args!(
+                "{name}: repositories: {other} follows some of them already; narrow one of the two"
+            )));
+        }
+        scopes.push((name.clone(), scope));
+    }
+    Ok(())
 }
 
 /// The revision of the version in force, 0 for none, and what applying the document would do. Blocks.

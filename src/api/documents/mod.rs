@@ -331,7 +331,15 @@ async fn roll_document_back(
     Ok(changed(&node, put_all(&node, documents, expected).await?).await)
 }
 
-async fn changed(node: &Node, changes: Vec<ChangedDocument>) -> HttpResponse {
+async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
+    for change in changes.iter_mut().filter(|change| change.document.kind() == "follow") {
+        change.warnings.extend(node.follows.await_effect(&change.document).await);
+    }
+    let follows = node.follows.clone();
+    let mut copies = blocking_http(move || follows.copies()).await.unwrap_or_default();
+    for change in changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged) {
+        change.warnings.extend(copies.remove(&change.document));
+    }
     let revision = changes.iter().map(|change| change.revision).max().unwrap_or_default();
     // Also if it is unchanged: that is how an operator asks again.
     let unconfirmed = match changes.iter().any(|change| change.document.kind() == "block") {

@@ -42,6 +42,7 @@ impl PromotionRoute {
             return Err(refused(format_args!("{path}: an image can only be promoted within this registry; {advice}")));
         }
         node.fetcher.check_push(target.repository.name())?;
+        node.follows.check_change(target.repository.name())?;
         let tag = target.name.tag.clone().or(source.name.tag.clone()).or(source.tag());
         match tag.filter(|tag| target.name.digest.is_none() && tag.companion_of().is_none()) {
             Some(tag) => Ok(Self { source, target: target.repository, tag }),

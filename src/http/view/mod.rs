@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
+use flotilla_raft::follow::FollowScope;
 use flotilla_raft::rules::Quota;
 use flotilla_raft::{
     Change, DocumentName, Place, Registry, RepositoryDeletion, RepositoryName, RepositorySize, WholeState as _,
@@ -108,6 +109,22 @@ impl View {
             return Ok(self.registry.clone());
         }
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this needs the permission audit"))
+    }
+
+    /// The state, for a follower that only reads these repositories. It gets all of them or nothing, because it would take a shorter
+    /// list for deletions.
+    ///
+    /// # Errors
+    /// 403 unless the client may follow them.
+    pub(crate) fn followed(&self, scope: &FollowScope) -> Result<Registry, HttpError> {
+        let Some(pattern) = scope.0.iter().find(|pattern| !self.client.may_follow(pattern)) else {
+            return Ok(self.registry.clone());
+        };
+        let message = format!(
+            "{} may not follow {pattern}: an access rule must name this, or a path above it with /**",
+            self.client.name()
+        );
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 
     /// The first repository after `after` that is wanted.

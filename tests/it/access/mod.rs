@@ -85,6 +85,15 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/clusters", "audit"),
     ("GET", "/api/v1/clusters/{name}/report", "report"),
     ("PUT", "/api/v1/clusters/{name}/report", "report"),
+    ("GET", "/api/v1/follows", "login"),
+    ("POST", "/api/v1/follows/{name}/take-over", "admin"),
+    ("POST", "/api/v1/follows/{name}/hand-over", "admin"),
+    ("POST", "/api/v1/follows/{name}/resume", "admin"),
+    ("GET", "/api/v1/source/site", "follow"),
+    ("GET", "/api/v1/source/changes", "follow"),
+    ("GET", "/api/v1/source/inventory", "follow"),
+    ("GET", "/api/v1/source/manifest", "follow"),
+    ("GET", "/api/v1/source/documents", "follow"),
     ("GET", "/api/v1/documents", "audit"),
     ("PUT", "/api/v1/documents", "admin"),
     ("POST", "/api/v1/documents/sync", "admin"),
@@ -100,16 +109,17 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
 ];
 
 /// Each user, and what the access rules let it do.
-const USERS: [(&str, &[&str]); 6] = [
+const USERS: [(&str, &[&str]); 7] = [
     ("nobody", &[]),
     ("reader", &["pull"]),
     ("writer", &["pull", "push"]),
     ("manager", &["pull", "push", "manage"]),
     ("auditor", &["audit"]),
+    ("follower", &["pull", "follow"]),
     ("reporter", &["report"]),
 ];
 
-const EVERYTHING: [&str; 6] = ["pull", "push", "manage", "report", "audit", "admin"];
+const EVERYTHING: [&str; 7] = ["pull", "push", "manage", "follow", "report", "audit", "admin"];
 
 const PUBLIC: &str = "  - {who: [anonymous], may: pull, repositories: ['public/**']}\n";
 
@@ -121,6 +131,7 @@ rules:
   - {who: ['user:manager'], may: manage, repositories: ['team/**']}
   - {who: ['user:auditor'], may: audit}
   - {who: ['user:reporter'], may: report, clusters: [v1]}
+  - {who: ['user:follower'], may: follow, repositories: ['team/**']}
 ";
 
 pub(crate) fn on_protected(test: impl AsyncFnOnce(&Cluster, &Client) -> Result<()>) -> Result<()> {

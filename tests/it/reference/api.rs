@@ -12,16 +12,28 @@ use crate::surface::read;
 const PAGE: &str = "docs/api-reference.md";
 
 /// Headings, with the segments of paths that belong under them.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Tags and repositories",
-        &["repositories", "transactions", "images", "watch", "tags", "inspection", "resolve", "promotions"],
+        &[
+            "repositories",
+            "transactions",
+            "images",
+            "watch",
+            "tags",
+            "inspection",
+            "resolve",
+            "promotions",
+            "undo",
+            "deleted-repositories",
+        ],
     ),
     ("Documents", &["documents", "hooks"]),
     ("Logins and audit", &["token", "account", "revocations", "access", "audit"]),
-    ("Admission and blocks", &["admission", "blocks", "running"]),
+    ("Admission and blocks", &["admission", "blocks", "running", "clusters"]),
     ("Retention and garbage collection", &["retention", "gc"]),
     ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
+    ("Other sites", &["follows", "source"]),
     ("Probes and metrics", &["startupz", "healthz", "readyz", "metrics"]),
 ];
 

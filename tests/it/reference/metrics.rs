@@ -12,7 +12,7 @@ const PAGE: &str = "docs/metrics.md";
 /// Headings, with the first words of the metrics that belong under them.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Health", &["problems", "panics", "peer", "tls"]),
-    ("Requests", &["http", "upload", "watchers", "hook", "access"]),
+    ("Requests", &["http", "upload", "watchers", "hook", "follow", "access"]),
     ("Raft", &["raft"]),
     ("Disks and copies", &["blob", "blobs", "disk", "repositories", "staging"]),
     ("Scrub", &["scrub"]),

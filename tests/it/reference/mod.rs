@@ -43,6 +43,12 @@ const COMMANDS: &[(&str, &str)] = &[
     ("retention plan", "GET /api/v1/retention/plan"),
     ("retention plan -f", "POST /api/v1/retention/preview"),
     ("retention run", "POST /api/v1/retention/run"),
+    ("repository restore", "POST /api/v1/deleted-repositories/{repository}/restore"),
+    ("undo, repository delete --erase", "POST /api/v1/undo"),
+    ("retention plan -f", "POST /api/v1/retention/preview"),
+    ("reporter run", "PUT /api/v1/clusters/{name}/report"),
+    ("reporter list", "GET /api/v1/clusters"),
+    ("follow hand-over, follow take-over, follow resume", "POST /api/v1/follows/{name}/resume"),
     ("hook list", "GET /api/v1/hooks"),
     ("hook test, hook skip", "POST /api/v1/hooks/{name}/test"),
     ("scrub status", "GET /api/v1/scrub"),
@@ -150,7 +156,7 @@ fn the_manual_lists_the_permission_of_each_command() -> Result<()> {
         let route = ROUTES.iter().find(|(method, path, _)| *request == format!("{method} {path}")).context(*request)?;
         needed.extend(commands.split(", ").map(|command| (route.2, format!("`{command}`"))));
     }
-    let rows = ["pull", "push", "manage", "audit", "admin"].map(|permission| {
+    let rows = ["pull", "push", "manage", "report", "audit", "admin"].map(|permission| {
         let commands = needed.iter().filter(|(needs, _)| *needs == permission).map(|(_, command)| command.as_str());
         [format!("`{permission}`"), commands.collect::<Vec<_>>().join(", ")]
     });

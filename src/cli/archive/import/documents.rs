@@ -73,7 +73,10 @@ impl Import {
             let text = join(others.into_iter().map(|document| document.text));
             let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", |request| request.body(text));
             let DocumentChanges { changes, .. } = put.await.context("cannot apply the documents")?.json().await?;
-            changes.iter().filter(|change| is_account(&change.document)).for_each(tell_warnings);
+            changes
+                .iter()
+                .filter(|change| is_account(&change.document) || change.document.kind() == "follow")
+                .for_each(tell_warnings);
         }
         say("Applied users, access rules, policies and settings.");
         Ok(())

@@ -1,0 +1,85 @@
+//! What clients are told about followed repositories.
+
+use actix_web::ResponseError as _;
+use actix_web::http::header::WARNING;
+use actix_web::http::{Method, StatusCode};
+use flotilla_raft::follow::{FollowRecord, FollowRole};
+use flotilla_raft::{RepositoryName, Tag, WholeState as _};
+use flotilla_storage::StorageError;
+
+use super::Follows;
+use super::protocol::name_hash;
+use crate::http::checked;
+use crate::http::error::HttpError;
+use crate::http::route::Route;
+
+/// A request that reads from a followed repository.
+pub(crate) struct FollowedRead {
+    /// From before the lookup, so that an image that arrives in between still counts as on its way.
+    record: FollowRecord,
+    /// The name of the image, if it asks for one.
+    image: Option<String>,
+}
+
+impl Follows {
+    fn record_of(&self, repository: &RepositoryName) -> Result<Option<FollowRecord>, StorageError> {
+        let registry = self.consensus.registry();
+        let Some(record) = registry.follows()?.into_iter().find(|record| record.refusal(repository).is_some()) else {
+            return Ok(None);
+        };
+        Ok(self.upkeep.documents().upstreams().of(registry, repository)?.is_none().then_some(record))
+    }
+
+    /// Refuses a change before its blobs are sent. Apply decides in any case.
+    ///
+    /// # Errors
+    /// 403 if the repository follows another site, 503 during a hand-over.
+    pub(crate) fn check_change(&self, repository: &RepositoryName) -> Result<(), HttpError> {
+        self.record_of(repository)?
+            .and_then(|record| record.refusal(repository))
+            .map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+
+    /// Checks a request of the Distribution API. Returns what [`Follows::explain`] needs if it reads from a followed repository.
+    ///
+    /// # Errors
+    /// Those of [`Follows::check_change`].
+    pub(crate) fn check_request(&self, route: &Route, method: &Method) -> Result<Option<Box<FollowedRead>>, HttpError> {
+        let Some(repository) = route.repository() else { return Ok(None) };
+        if !method.is_safe() {
+            return self.check_change(repository).map(|()| None);
+        }
+        let Some(record) = self.record_of(repository)?.filter(|record| record.role != FollowRole::HandingOver) else {
+            return Ok(None);
+        };
+        let image = match route {
+            Route::Manifest(_, reference) => match reference.parse::<Tag>() {
+                // Clients probe for these, and give up on anything but 404.
+                Ok(tag) => tag.companion_of().is_none().then(|| format!("{repository}:{tag}")),
+                Err(_) => Some(format!("{repository}@{reference}")),
+            },
+            _ => None,
+        };
+        Ok(Some(Box::new(FollowedRead { record, image })))
+    }
+
+    /// Turns a 404 into a 503 if the image is on its way, and otherwise adds a warning if the follower is behind.
+    pub(crate) fn explain(&self, read: &FollowedRead, error: HttpError) -> HttpError {
+        let FollowedRead { record, image } = read;
+        let is_missing = error.status_code() == StatusCode::NOT_FOUND;
+        let Some(status) = self.status(record).ok().filter(|status| is_missing && status.is_behind) else {
+            return error;
+        };
+        if let Some(image) = image.as_ref().filter(|_| record.role == FollowRole::Following) {
+            let (coming, wanted) =
+                (self.consensus.registry().follow_coming(&record.name).unwrap_or_default(), name_hash(image));
+            if coming.iter().any(|(hash, revision)| *hash == wanted && Some(*revision) > status.revision) {
+                return HttpError::unavailable(format!("{image} is on its way from another site; try again"));
+            }
+        }
+        error.header(
+            WARNING,
+            checked(format_args!("299 - \"this site is {} s behind the one that it follows\"", status.lag_seconds)),
+        )
+    }
+}

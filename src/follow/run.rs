@@ -1,0 +1,183 @@
+//! The work of the leader for one `follow` document, in whichever role it has.
+
+use std::time::Duration;
+
+use flotilla_raft::command::FollowAction;
+use flotilla_raft::follow::{FollowLag, FollowRecord, FollowRole, SourcePosition};
+use flotilla_raft::{DocumentName, WholeState as _};
+use tokio::time::{sleep, timeout};
+
+use super::advance::Advance;
+use super::error::FollowError;
+use super::follower::{Duty, Follower, Transfers};
+use super::link::SiteLink;
+use super::protocol::{SiteInfo, SourceChanges};
+use super::{FIRST_ANSWER_WITHIN, Follows};
+use crate::documents::follow::Follow;
+use crate::documents::in_force::Versioned;
+
+/// The pause before the work begins again, and between the questions of a site that hands over.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The same after a failure, and while the backlog is full.
+const LONG_PAUSE: Duration = Duration::from_secs(2);
+
+/// How often the lag is stored at most, and how often if only the time of the last answer has changed, in milliseconds.
+const NOTE_EVERY: Duration = Duration::from_millis(500);
+const CONTACT_EVERY_MS: u64 = 9000;
+
+/// The revisions at which documents had last changed there and here when they were copied.
+type CopiedAt = Option<(u64, u64)>;
+
+impl Follows {
+    /// Runs until it is dropped, which happens when the document or its role changes.
+    pub(super) async fn run(self, name: DocumentName, follow: Versioned<Follow>, transfers: Transfers) {
+        loop {
+            match self.run_once(&name, &follow, &transfers).await {
+                Ok(()) => sleep(PAUSE).await,
+                Err(error) => {
+                    tracing::info!(follow = name.name(), reason = %error, "a follower starts again");
+                    sleep(LONG_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn run_once(
+        &self,
+        name: &DocumentName,
+        follow: &Versioned<Follow>,
+        transfers: &Transfers,
+    ) -> Result<(), FollowError> {
+        self.consensus.read_barrier().await?;
+        let mut link = self.link(follow.content.clone()).await?;
+        let record = match self.consensus.registry().follow(name)? {
+            Some(record) if record.document == follow.revision => record,
+            former => {
+                // The site that takes the pushes must not become read-only, even for a moment, when it is prepared for a switch.
+                let leads = former.is_none()
+                    && matches!(timeout(FIRST_ANSWER_WITHIN, link.site(None)).await, Ok(Ok(site)) if is_circle(&link, &site));
+                let action =
+                    FollowAction::Declare { document: follow.revision, scope: link.follow.scope.clone(), leads };
+                return self.act(name, former.map_or(0, |record| record.since), action).await.map(drop);
+            }
+        };
+        link.source = record.source;
+        match record.role {
+            FollowRole::Following => Follower::new(self.clone(), record, link, transfers.clone()).follow().await,
+            FollowRole::HandingOver => self.await_successor(&record, &link).await,
+            FollowRole::Leading | FollowRole::Stopped(_) => {
+                transfers.lock().clear();
+                std::future::pending().await
+            }
+        }
+    }
+
+    /// Follows the other site as soon as it has taken over, from exactly where it did.
+    async fn await_successor(&self, record: &FollowRecord, link: &SiteLink) -> Result<(), FollowError> {
+        loop {
+            let site = link.site(None).await?;
+            if site.took_over_at.is_some() && site.has_same_repositories && site.reached >= Some(record.since) {
+                let action = FollowAction::Resume { source: site.cluster, position: site.took_over_at };
+                return self.act(&record.name, record.since, action).await.map(drop);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+fn is_circle(link: &SiteLink, site: &SiteInfo) -> bool {
+    site.follows_you || site.cluster == link.own
+}
+
+impl Follower {
+    async fn follow(self) -> Result<(), FollowError> {
+        let result = tokio::select! {
+            result = self.copy() => result,
+            result = self.keep_noting() => result,
+            result = self.keep_sweeping() => result,
+        };
+        let action = match result {
+            Err(FollowError::Undecidable(reason)) => {
+                tracing::error!(
+                    follow = self.link.follow.name,
+                    reason,
+                    "a follower has stopped, and waits for a decision"
+                );
+                FollowAction::Stop(reason)
+            }
+            Err(FollowError::Gap) => {
+                let base = self.here.registry.follow(&self.record.name)?.map_or(0, |record| record.advanced);
+                FollowAction::Advance { base, changes: Vec::new(), postpones: false, position: None }
+            }
+            other => return other,
+        };
+        self.act(action).await.map(drop)
+    }
+
+    async fn copy(&self) -> Result<(), FollowError> {
+        let site = self.insist(Duty::Reading, || self.link.site(self.record.position)).await?;
+        if self.record.source.is_none() {
+            let action =
+                if is_circle(&self.link, &site) { FollowAction::Lead } else { FollowAction::Bind(site.cluster) };
+            return self.act(action).await.map(drop);
+        }
+        let start = self.record.position.filter(|_| self.record.is_exact).unwrap_or(site.position);
+        futures::try_join!(self.keep_reading(start), Advance::run(self, start)).map(drop)
+    }
+
+    /// Reads the changes ahead of their images, so that blocks do not wait and the lag is known.
+    async fn keep_reading(&self, mut position: SourcePosition) -> Result<(), FollowError> {
+        let mut copied = None;
+        loop {
+            let changes;
+            (changes, copied) = self.insist(Duty::Reading, || self.read(position, copied)).await?;
+            let (now_ms, hands_over) = (self.site.consensus.now_ms(), changes.hands_over);
+            self.backlog.lock().contact_ms = Some(now_ms);
+            let is_full = self.backlog.lock().is_full();
+            if !is_full {
+                position = changes.position;
+                self.backlog.lock().add(changes, now_ms);
+                self.queued.notify_one();
+            }
+            // The source would answer at once.
+            if is_full || hands_over {
+                sleep(LONG_PAUSE).await;
+            }
+        }
+    }
+
+    /// Returns the next changes. The documents are at least as new by then.
+    async fn read(&self, position: SourcePosition, copied: CopiedAt) -> Result<(SourceChanges, CopiedAt), FollowError> {
+        let query = Vec::from_iter(copied.map(|(revision, ..)| ("documents", revision.to_string())));
+        let changes: SourceChanges = self.link.ask("changes", Some(position), &query).await?;
+        if !changes
+            .revisions
+            .iter()
+            .flat_map(|it| &it.entries)
+            .all(|entry| self.here.scope.covers(entry.repository.as_str()))
+        {
+            return Err(FollowError::Temporary("the source has sent changes of other repositories".to_owned()));
+        }
+        let now = Some((changes.documents, self.here.documents_revision()?));
+        if now != copied {
+            self.copy_documents(position).await?;
+        }
+        Ok((changes, now))
+    }
+
+    /// Stores the lag, so that every node can show it.
+    async fn keep_noting(&self) -> Result<(), FollowError> {
+        let (registry, name) = (&self.here.registry, &self.record.name);
+        loop {
+            sleep(NOTE_EVERY).await;
+            let (stored, known) = (registry.follow_lag(name)?, registry.follow_coming(name)?);
+            let (lag, coming) = self.backlog.lock().summary(&stored);
+            let coming = coming.filter(|coming| *coming != known);
+            let is_same = FollowLag { contact_ms: stored.contact_ms, ..lag.clone() } == stored;
+            if coming.is_some() || !is_same || lag.contact_ms.abs_diff(stored.contact_ms) >= CONTACT_EVERY_MS {
+                self.act(FollowAction::Note { lag, coming }).await?;
+            }
+        }
+    }
+}
