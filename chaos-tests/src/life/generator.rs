@@ -60,6 +60,10 @@ pub(super) fn generate(seed: u64) -> Vec<Operation> {
         let (_, next) = moves.choose_weighted(&mut generator.random, |(weight, _)| *weight).expect("there are moves");
         next(&mut generator);
     }
+    if generator.chance(0.3) {
+        // Only undo counts steps, and it is right for any number.
+        generator.steps.insert(generator.random.random_range(0..STEPS / 2), Operation::Follow);
+    }
     generator.steps
 }
 

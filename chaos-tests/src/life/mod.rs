@@ -19,6 +19,7 @@ mod remote;
 mod rules;
 mod shrink;
 mod stand_ins;
+mod standby;
 mod steps;
 mod world;
 

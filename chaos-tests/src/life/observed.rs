@@ -7,11 +7,14 @@ use super::model::Model;
 use super::names::{Architecture, Manifest, Reference};
 use super::rules::{Rule, admitted, blocked};
 use super::world::{Pull, Review, World};
+use crate::cluster::Cluster;
 
 /// A registry and the model of it.
 pub(super) struct Life {
     pub(super) world: World,
     pub(super) model: Model,
+    /// The site that follows the registry.
+    pub(super) standby: Option<Cluster>,
     /// How many steps have begun.
     pub(super) steps: usize,
     /// The last export: where it is, and the model at that time.

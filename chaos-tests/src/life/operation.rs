@@ -91,6 +91,8 @@ pub(super) enum Operation {
     Restore,
     /// `undo anonymous 5` takes back what the account did in the last five steps. `undo anonymous 5 but 2` spares the last two.
     Undo { by: Actor, steps: usize, spared: usize },
+    /// `follow`: starts a second site, which is compared after each further step.
+    Follow,
     /// `reverse`: undoes the last undo.
     Reverse,
     /// `delete-repository team/app`. Cached repositories are not deleted.
@@ -169,6 +171,7 @@ impl fmt::Display for Operation {
             Self::Restore => "restore".to_owned(),
             Self::Undo { by, steps, spared: 0 } => format!("undo {by} {steps}"),
             Self::Undo { by, steps, spared } => format!("undo {by} {steps} but {spared}"),
+            Self::Follow => "follow".to_owned(),
             Self::Reverse => "reverse".to_owned(),
             Self::DeleteRepository(repository) => format!("delete-repository {repository}"),
             Self::EraseRepository(repository) => format!("erase-repository {repository}"),
@@ -226,6 +229,7 @@ impl FromStr for Operation {
             ["undo", by, steps, "but", spared] => {
                 Self::Undo { by: by.parse()?, steps: steps.parse()?, spared: spared.parse()? }
             }
+            ["follow"] => Self::Follow,
             ["reverse"] => Self::Reverse,
             ["delete-repository", repository] => Self::DeleteRepository(repository.parse()?),
             ["erase-repository", repository] => Self::EraseRepository(repository.parse()?),

@@ -23,7 +23,8 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Life {
     pub(super) async fn start(nodes: usize) -> Result<Self> {
-        let mut life = Self { world: World::start(nodes).await?, model: Model::new(), steps: 0, backup: None };
+        let mut life =
+            Self { world: World::start(nodes).await?, model: Model::new(), standby: None, steps: 0, backup: None };
         life.apply_rules().await?;
         Ok(life)
     }
@@ -55,7 +56,7 @@ impl Life {
             self.look().await?;
         }
         self.world.note_requests();
-        Ok(())
+        self.check_standby().await.context(Rule::Followed)
     }
 
     async fn perform(&mut self, operation: &Operation) -> Result<()> {
@@ -135,6 +136,7 @@ impl Life {
             Operation::Import => self.import().await.context(Rule::Restored),
             Operation::Restore => self.restore().await.context(Rule::Restored),
             Operation::Undo { by, steps, spared } => undo::recent(self, by, steps, spared).await,
+            Operation::Follow => self.start_standby().await,
             Operation::Reverse => undo::reverse(self).await,
             Operation::DeleteRepository(name) => {
                 withheld::delete_repository(self, name, false).await.context(Rule::Withheld)
@@ -345,6 +347,7 @@ impl Life {
         self.model.held = Inventory::default();
         self.model.observe(held);
         self.switch_upstream(was_on);
+        self.reconnect_standby().await?;
         self.reconnect_remote().await
     }
 }

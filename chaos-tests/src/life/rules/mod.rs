@@ -31,6 +31,7 @@ pub(super) enum Rule {
     Undone,
     Withheld,
     Paused,
+    Followed,
 }
 
 impl fmt::Display for Rule {
@@ -46,6 +47,7 @@ impl fmt::Display for Rule {
             Self::Promoted => "a promotion must bring everything, or move no tag",
             Self::Undone => "an undo must take back the changes of one account, and no others",
             Self::Withheld => "a deleted repository must not be served",
+            Self::Followed => "a second site must have what the first has",
             Self::Paused => "retention must wait for a silent cluster",
         })
     }

@@ -43,14 +43,14 @@ impl Incident {
         &self,
         model: &Model,
         repository: Repository,
-        edits: Option<&'a Vec<Edit<Value>>>,
+        edits: impl Iterator<Item = &'a Edit<Value>>,
     ) -> Promise<'a, Value> {
         let journal = &model.past.journal;
-        let edits = edits.map_or(&[][..], Vec::as_slice);
-        let is_covered = |edit: &Edit<Value>| self.covers(model, edit.step);
+        let edits = Vec::from_iter(edits);
+        let is_covered = |edit: &&Edit<Value>| self.covers(model, edit.step);
         let Some(last) = edits.iter().rposition(is_covered) else { return Promise::Untouched };
         let start = edits[..last].iter().rposition(|edit| !is_covered(edit)).map_or(0, |other| other + 1);
-        let first = &edits[start];
+        let first = edits[start];
         let later = &edits[last + 1..];
         let deletion =
             journal.deletions_of(repository).filter(|step| *step > first.step && !self.covers(model, *step)).last();
@@ -101,7 +101,13 @@ fn check_tag<'a>(
     let image = |version: Option<&Tagged>| version.map(|tagged| tagged.manifest);
     let is_frozen = current.is_some() && before.documents.is_immutable(tag);
     let is_kept = |former: &Tagged| former.manifest.tree().iter().all(|part| before.held.keeps((repository, *part)));
-    let expected = match incident.promise(before, repository, before.past.journal.tags.get(&key)) {
+    // When retention deletes what the account has pushed, that is taken back with the push.
+    let edits = before.past.journal.tags.get(&key).map(|all| {
+        let is_expiry = |edit: &Edit<_>| before.past.journal.steps[edit.step].operation.actor() == Actor::Retention;
+        let rest = all.windows(2).filter(|pair| !(is_expiry(&pair[1]) && incident.covers(before, pair[0].step)));
+        Vec::from_iter(all.first().into_iter().chain(rest.map(|pair| &pair[1])))
+    });
+    let expected = match incident.promise(before, repository, edits.into_iter().flatten()) {
         Promise::Open => return Ok(None),
         Promise::Untouched => current,
         Promise::Returns(former) if !is_frozen && former.iter().all(is_kept) => former.as_ref(),
@@ -125,7 +131,7 @@ fn check_manifest(before: &Model, incident: &Incident, remarks: &Remarks, after:
     let is_there = after.held.manifests.contains(&place);
     ensure!(before.held.keeps(place), "{name:?} was gone for good, and is back");
     let is_needed = after.held.is_tagged(place) || after.held.is_listed(place);
-    match incident.promise(before, repository, before.past.journal.manifests.get(&place)) {
+    match incident.promise(before, repository, before.past.journal.manifests.get(&place).into_iter().flatten()) {
         Promise::Open => {}
         Promise::Returns(true) => ensure!(is_there, "{name:?} is not back"),
         Promise::Returns(false) if manifest.is_referrer() => {
