@@ -114,6 +114,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	$(CHAOS) admission --reviews 100000 --kills 10
 	$(CHAOS) signatures
 	$(CHAOS) incident
+	$(CHAOS) second-site
 	$(CHAOS) reporters
 	$(MAKE) chaos-kubernetes
 	$(CHAOS) drill --times 5

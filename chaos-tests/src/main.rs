@@ -166,6 +166,14 @@ enum Scenario {
         #[arg(long, default_value_t = 3_000)]
         tags: usize,
     },
+    /// A cluster follows another over a bad link while leaders are killed: its tags are exact, and hand-overs lose nothing.
+    SecondSite {
+        /// How long to inject faults. Each kind occurs at least once.
+        #[arg(long, default_value = "60s")]
+        duration: humantime::Duration,
+    },
+    /// Runs the commands of docs/site-loss.md, and checks what the page says about them.
+    SiteLoss,
     /// Measures the reports of many Kubernetes clusters: unchanged ones write nothing to the log.
     Reporters {
         #[arg(long, default_value_t = 50)]
@@ -234,6 +242,7 @@ impl Scenario {
                 | Self::FullDisk
                 | Self::Haproxy { .. }
                 | Self::CiPushes { .. }
+                | Self::SecondSite { .. }
         )
     }
 }
@@ -298,6 +307,8 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Placement => scenarios::placement::placement().await,
         Scenario::CiPushes { pushes } => scenarios::ci_pushes(pushes, seed).await,
         Scenario::Incident { tags } => scenarios::incident(tags, seed).await,
+        Scenario::SecondSite { duration } => scenarios::second_site(duration.into(), seed).await,
+        Scenario::SiteLoss => scenarios::site_loss().await,
         Scenario::Reporters { clusters, images } => scenarios::reporters(clusters, images).await,
         Scenario::Reports { images } => scenarios::reports(images).await,
         Scenario::Pages { screenshots } => scenarios::pages(screenshots.as_deref()).await,

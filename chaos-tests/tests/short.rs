@@ -124,6 +124,12 @@ async fn one_undo_takes_back_an_incident_although_the_leader_is_killed() -> anyh
     scenarios::incident(24, seed()).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_runbook_for_the_loss_of_a_site_does_what_it_says() -> anyhow::Result<()> {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    scenarios::site_loss().await
+}
+
 /// The seeds are fixed, so that a change only fails for its own faults. `make chaos` tries new ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn images_keep_their_promises_through_their_whole_life() -> anyhow::Result<()> {
