@@ -120,6 +120,13 @@ async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<w
             if floor > after.revision {
                 return Err(past::forgotten(after.revision, floor));
             }
+            if offer.has_lost_cache(after.revision)? {
+                return Err(HttpError::new(
+                    StatusCode::GONE,
+                    Code::Unsupported,
+                    "an upstream was removed: compare everything again",
+                ));
+            }
             let hands_over = relation.is_some_and(|it| {
                 it.role == FollowRole::HandingOver && it.since <= position.revision && it.scope.includes(&offer.scope)
             });

@@ -28,7 +28,7 @@ pub(crate) struct Upstream {
     pub(super) images: String,
     /// The repositories that keep them here: `PATH/**`. Nobody can push to these.
     #[cfg_attr(test, schema(value_type = stand_ins::Prefix))]
-    repositories: String,
+    pub(crate) repositories: String,
     /// The URL of the registry, if it is not `https://REGISTRY`. That of Docker Hub is built in. With a path, the images
     /// are below it, as in `https://harbor.example.com/hub`.
     url: Option<String>,

@@ -9,7 +9,9 @@ use uuid::Uuid;
 
 use super::protocol::{EntryKey, SiteInfo, SourceEntry, SourceManifest, SourceRevision};
 use crate::documents::in_force::Upstreams;
+use crate::documents::settings::Settings;
 use crate::documents::source::without_source;
+use crate::documents::upstreams::Upstream;
 
 /// About how many entries a response has.
 const PAGE: usize = 500;
@@ -35,6 +37,31 @@ impl Offer {
     /// Whether a repository is followed. Caches never are: their images are incomplete, and vanish.
     pub(super) fn has(&self, repository: &RepositoryName) -> Read<bool> {
         Ok(self.scope.covers(repository.as_str()) && self.upstreams.of(&self.registry, repository)?.is_none())
+    }
+
+    /// Whether a cache has become a followed repository after a revision. Its images are among no changes.
+    pub(crate) fn has_lost_cache(&self, since: u64) -> Read<bool> {
+        let (Ok(name), current) = ("settings/default".parse(), self.upstreams.all(&self.registry)?) else {
+            return Ok(false);
+        };
+        let is_lost = |former: &Upstream| {
+            current.iter().all(|it| it.repositories != former.repositories)
+                && self.scope.overlaps(&FollowScope(vec![former.repositories.clone()]))
+        };
+        let mut began = self.registry.kind_revision("settings")?;
+        while began > since
+            && let Some((earlier, version)) = self.registry.document_version(&name, Some(began))?
+        {
+            if version
+                .text
+                .and_then(|text| Settings::parse(&text).ok())
+                .is_some_and(|it| it.upstreams.iter().any(is_lost))
+            {
+                return Ok(true);
+            }
+            began = earlier;
+        }
+        Ok(false)
     }
 
     /// The position of an applied revision.

@@ -13,6 +13,7 @@ use super::follower::{Duty, Follower, Transfers};
 use super::link::SiteLink;
 use super::protocol::{SiteInfo, SourceChanges};
 use super::{FIRST_ANSWER_WITHIN, Follows};
+use crate::blocking::blocking;
 use crate::documents::follow::Follow;
 use crate::documents::in_force::Versioned;
 
@@ -21,6 +22,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The same after a failure, and while the backlog is full.
 const LONG_PAUSE: Duration = Duration::from_secs(2);
+
+/// How often a site that leads asks what the other one does.
+const RIVAL_EVERY: Duration = Duration::from_secs(10);
 
 /// How often the lag is stored at most, and how often if only the time of the last answer has changed, in milliseconds.
 const NOTE_EVERY: Duration = Duration::from_millis(500);
@@ -66,9 +70,34 @@ impl Follows {
         match record.role {
             FollowRole::Following => Follower::new(self.clone(), record, link, transfers.clone()).follow().await,
             FollowRole::HandingOver => self.await_successor(&record, &link).await,
-            FollowRole::Leading | FollowRole::Stopped(_) => {
+            FollowRole::Leading => {
+                transfers.lock().clear();
+                link.source = None;
+                self.watch_for_rival(&record, &link).await
+            }
+            FollowRole::Stopped(_) => {
                 transfers.lock().clear();
                 std::future::pending().await
+            }
+        }
+    }
+
+    /// Reports it if the other site answers, but does not follow this one, as when it returns after a disaster.
+    async fn watch_for_rival(&self, record: &FollowRecord, link: &SiteLink) -> Result<(), FollowError> {
+        loop {
+            // First, because the other site needs a moment to follow after a hand-over.
+            sleep(RIVAL_EVERY).await;
+            let is_rival = link.site(None).await.is_ok_and(|site| !is_circle(link, &site));
+            let stored = self.consensus.registry().follow_lag(&record.name)?;
+            if is_rival != stored.error.is_some() {
+                let error =
+                    is_rival.then(|| "the other site does not follow this one, so both may take pushes".to_owned());
+                self.act(
+                    &record.name,
+                    record.since,
+                    FollowAction::Note { lag: FollowLag { error, ..stored }, coming: None },
+                )
+                .await?;
             }
         }
     }
@@ -128,10 +157,15 @@ impl Follower {
 
     /// Reads the changes ahead of their images, so that blocks do not wait and the lag is known.
     async fn keep_reading(&self, mut position: SourcePosition) -> Result<(), FollowError> {
-        let mut copied = None;
+        let (mut copied, mut checked) = (None, if self.record.is_exact { self.record.advanced } else { u64::MAX });
         loop {
             let changes;
             (changes, copied) = self.insist(Duty::Reading, || self.read(position, copied)).await?;
+            let (here, since) =
+                (self.here.clone(), std::mem::replace(&mut checked, self.site.consensus.applied_index()));
+            if blocking(move || here.has_lost_cache(since)).await?? {
+                return Err(FollowError::Gap);
+            }
             let (now_ms, hands_over) = (self.site.consensus.now_ms(), changes.hands_over);
             self.backlog.lock().contact_ms = Some(now_ms);
             let is_full = self.backlog.lock().is_full();

@@ -70,7 +70,7 @@ impl FollowStatus {
             _ => Some(contact_ms),
         };
         let (state, error) = match &record.role {
-            FollowRole::Leading => (FollowState::Leading, None),
+            FollowRole::Leading => (FollowState::Leading, lag.error.clone()),
             FollowRole::HandingOver => (FollowState::HandingOver, None),
             FollowRole::Stopped(reason) => (FollowState::Stopped, Some(reason.clone())),
             FollowRole::Following if lag.is_denied => (FollowState::Stopped, lag.error.clone()),
@@ -87,7 +87,7 @@ impl FollowStatus {
             is_behind: behind_ms.is_some(),
             lag_seconds: behind_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms) / 1000),
             lag_bytes: if is_waiting && is_following { lag.bytes } else { 0 },
-            last_contact: (lag.contact_ms > 0).then(|| rfc3339(lag.contact_ms)),
+            last_contact: Some(lag.contact_ms.max(record.reached_ms)).filter(|time_ms| *time_ms > 0).map(rfc3339),
             error,
         }
     }
@@ -118,6 +118,11 @@ impl FollowStatus {
                 ProblemKind::FollowStopped,
                 format!("has stopped: {reason}"),
                 "Correct the credentials or the access rules at the source, or narrow `repositories`. It then continues".to_owned(),
+            ),
+            (FollowState::Leading, _) if self.error.is_some() => (
+                ProblemKind::FollowStopped,
+                format!("copies nothing: {reason}"),
+                "Run `flotilla follow resume` at the site that is to follow, or delete this document".to_owned(),
             ),
             _ if self.lag_seconds < FAILS_AFTER => return None,
             (FollowState::HandingOver, _) => (

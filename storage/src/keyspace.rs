@@ -60,11 +60,13 @@ pub enum Keyspace {
     Shelf = b'e',
     /// The images that other Kubernetes clusters have reported.
     Reported = b'R',
+    /// Manifests that the source of a follower has deleted, and that may still be needed here.
+    Postponed = b'w',
 }
 
 impl Keyspace {
     /// All keyspaces, for tools that walk the whole state.
-    pub const ALL: [Keyspace; 27] = [
+    pub const ALL: [Keyspace; 28] = [
         Keyspace::Meta,
         Keyspace::Repository,
         Keyspace::Tag,
@@ -92,6 +94,7 @@ impl Keyspace {
         Keyspace::Listing,
         Keyspace::Shelf,
         Keyspace::Reported,
+        Keyspace::Postponed,
     ];
 
     /// The first byte of the keys in this keyspace.
@@ -107,6 +110,6 @@ mod tests {
     #[test]
     fn prefixes_are_the_released_bytes() {
         let bytes: Vec<u8> = Keyspace::ALL.iter().map(|space| space.prefix()).collect();
-        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvieR");
+        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvieRw");
     }
 }

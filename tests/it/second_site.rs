@@ -53,8 +53,11 @@ fn transactions_stay_atomic_and_an_erased_repository_stays_in_the_history() -> R
         let (there, here) = (source.client(), follower.client());
         let (image, first) = push_small(source, APP, "v1").await?;
         push_small(source, "other", "v1").await?;
+        // This mistake must leave no trace.
+        follow(follower, follower, "").await?;
+        here.delete("/api/v1/documents/follow/other").await?.expect(&[200])?;
         follow(follower, source, "repositories: [team/**]").await?;
-        catch_up(follower, &there).await?;
+        succeeds(follower, &["follow", "wait", "--timeout", "60s"]).await?;
         here.verify(&first).await?;
         here.manifest("other", "v1").await?.expect(&[404])?;
         push_small(follower, "other", "own").await?;
@@ -191,6 +194,8 @@ fn a_lost_permission_stops_it_and_accounts_need_their_own() -> Result<()> {
         grant("**", "{who: ['robot:site'], may: follow-accounts}").await?;
         catch_up(follower, &root).await?;
         follower.client().get("/api/v1/documents/user/root").await?.expect(&[200])?;
+        let said = follower.client().delete("/api/v1/documents/robot/site").await?.text();
+        ensure!(said.contains("change it there"), "{said}");
         Ok(())
     })
 }
@@ -244,6 +249,7 @@ fn a_seeded_site_keeps_the_order_of_pushes_and_no_document_reverses_its_take_ove
         here.delete("/api/v1/documents/follow/other").await?.expect(&[200])?;
         follow(follower, source, "").await?;
         status_when(follower, |status| status["state"] == "leading").await?;
+        status_when(follower, |status| status["error"].to_string().contains("both may take pushes")).await?;
         succeeds(follower, &["retention", "run"]).await?;
         let tags = tags_of(&here, APP).await?;
         ensure!(tags == ["a", if fake_time().exists() { "b" } else { "c" }], "{tags:?}");
@@ -285,6 +291,9 @@ fn caches_are_left_out_and_two_sites_never_follow_each_other() -> Result<()> {
         follow(follower, source, "").await?;
         catch_up(follower, &there).await?;
         follower.client().manifest("hub/app", "v1").await?.expect(&[404])?;
+        there.delete("/api/v1/documents/settings/default").await?.expect(&[200])?;
+        catch_up(follower, &there).await?;
+        ensure!(tags_of(&follower.client(), "hub/app").await? == ["v1"], "it is no longer a cache");
 
         follow(source, follower, "").await?;
         status_when(source, |status| status["state"] == "leading").await?;

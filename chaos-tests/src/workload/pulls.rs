@@ -84,12 +84,14 @@ pub async fn until_served_by(
     let mut left: Vec<(&(String, Client), &Operation)> =
         nodes.iter().flat_map(|node| puts.iter().map(move |put| (node, put))).collect();
     loop {
+        // One slow round must not use up all the time.
+        let is_last = began.elapsed() > within;
         let tried = stream::iter(left).map(|(node, put)| pull(history, node, put));
         let failed: Vec<_> = tried.buffer_unordered(AT_ONCE).filter_map(async |failed| failed).collect().await;
         let Some((_, _, reason)) = failed.first() else {
             return Ok(began.elapsed());
         };
-        if began.elapsed() > within {
+        if is_last {
             bail!(
                 "after {within:?} {} of {} pulls still fail, such as: {reason}",
                 failed.len(),

@@ -160,12 +160,16 @@ fn obstacle(state: &State<'_>, record: &FollowRecord, others: &[FollowRecord]) -
     Ok(state.first_after(&keys::deletions(), None)?.map(|_| "a repository is being deleted: try again".to_owned()))
 }
 
-/// Only actions that leave the role and the scope alone write rows here, so a later refusal has changed nothing.
+/// Actions that make repositories read-only write no rows here, so a later refusal has changed nothing.
 fn act(state: &mut State<'_>, record: &mut FollowRecord, action: &FollowAction) -> Applied {
     let name = record.name.name();
     match action {
         FollowAction::Declare { document, scope, .. } => return declare(state, record, *document, scope),
-        FollowAction::Lead => (record.role, record.advanced) = (FollowRole::Leading, state.index()),
+        FollowAction::Lead => {
+            (record.role, record.advanced) = (FollowRole::Leading, state.index());
+            let lag: FollowLag = state.get(&keys::follow_lag(name))?.unwrap_or_default();
+            replace(state, keys::follow_lag(name), &FollowLag { error: None, ..lag })?;
+        }
         FollowAction::HandOver(other) if record.role == FollowRole::Leading => {
             (record.role, record.source, record.position, record.is_exact) =
                 (FollowRole::HandingOver, Some(*other), None, false);
@@ -173,6 +177,10 @@ fn act(state: &mut State<'_>, record: &mut FollowRecord, action: &FollowAction) 
         FollowAction::Resume { source, position } => {
             (record.role, record.source, record.position) = (FollowRole::Following, Some(*source), *position);
             (record.is_exact, record.may_delete, record.reached_ms) = (position.is_some(), true, state.time_ms());
+        }
+        FollowAction::Note { lag, coming } => {
+            replace(state, keys::follow_lag(name), lag)?;
+            coming.iter().try_for_each(|coming| replace(state, keys::follow_coming(name), coming))?;
         }
         FollowAction::HandOver(_) => return changed(&record.name),
         _ if record.role != FollowRole::Following => return changed(&record.name),
@@ -188,10 +196,6 @@ fn act(state: &mut State<'_>, record: &mut FollowRecord, action: &FollowAction) 
             return mirror::change(state, changes, *postpones);
         }
         FollowAction::Sweep(manifests) => mirror::sweep(state, manifests)?,
-        FollowAction::Note { lag, coming } => {
-            replace(state, keys::follow_lag(name), lag)?;
-            coming.iter().try_for_each(|coming| replace(state, keys::follow_coming(name), coming))?;
-        }
         FollowAction::Copied(documents) => replace(state, keys::follow_copied(name), documents)?,
     }
     Ok(Ok(Outcome::Done))
