@@ -47,7 +47,7 @@ pub(crate) struct RetentionPlan {
     #[serde(default)]
     pub(crate) has_unread_scans: bool,
     /// The Kubernetes clusters that do not report. No tag or image is deleted until they do.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) silent_clusters: Vec<String>,
 }
 

@@ -16,9 +16,8 @@ use tokio::time::timeout;
 use crate::fixture::{add, each, on_cluster_with, on_own_cluster};
 
 /// How many checks this version of the program has with its default settings. Two are disabled. Others are skipped if the
-/// registry answers that it does not do this: it does not delete a blob that an image needs, or whose image is kept for
-/// the history, and does not mount one from a repository that the access token is not for.
-const DEFAULT_CHECKS: [(&str, u64); 3] = [("tests", 854), ("skipped", 34), ("disabled", 2)];
+/// registry answers that it does not do this: it does not mount a blob from a repository that the access token is not for.
+const DEFAULT_CHECKS: [(&str, u64); 3] = [("tests", 854), ("skipped", 4), ("disabled", 2)];
 /// How many it has with everything on.
 const ALL_CHECKS: u64 = 1032;
 /// What turns everything on.

@@ -30,7 +30,7 @@ async fn follow(follower: &Cluster, source: &Cluster, more: &str) -> Result<()> 
 
 async fn status_when(site: &Cluster, holds: impl Fn(&Value) -> bool) -> Result<Value> {
     until_ok(SOON, "the follower has the expected status", async || {
-        let status = site.client().get("/api/v1/follows").await?.json()["follows"][0].take();
+        let status = site.client().get("/api/v1/follows").await?.json()["follows"][0].clone();
         ensure!(holds(&status), "{status}");
         Ok(status)
     })
@@ -44,7 +44,7 @@ async fn catch_up(follower: &Cluster, source: &Client) -> Result<()> {
 }
 
 async fn history(site: &Cluster, tag: &str) -> Result<Value> {
-    Ok(site.client().get(&format!("/api/v1/repositories/{APP}/tags/{tag}/history")).await?.json()["history"].take())
+    Ok(site.client().get(&format!("/api/v1/repositories/{APP}/tags/{tag}/history")).await?.json()["history"].clone())
 }
 
 #[test]

@@ -38,7 +38,10 @@ const UNSTEADY_HEADERS: [&str; 6] =
     ["date", "x-request-id", "flotilla-revision", "flotilla-cluster", "docker-upload-uuid", "content-length"];
 
 /// What precedes a revision, a time or an id, and the characters that may end it.
-const UNSTEADY: [(&str, &str); 17] = [
+const UNSTEADY: [(&str, &str); 20] = [
+    ("\"restorable_until\":", ",}"),
+    ("\"deleted_at\":", ",}"),
+    ("\"unchanged_since\":", ",}"),
     ("\"revision\":", ",}"),
     ("\"time\":", ",}"),
     ("\"pushed\":", ",}"),

@@ -8,9 +8,12 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use super::position::{PATIENCE, SiteTags};
-use super::releases::{BLOCKED, SIGNED};
 use crate::cluster::Cluster;
 use crate::tools;
+
+/// How tags begin whose image was signed before it got them, and those whose image is blocked afterwards.
+pub(super) const SIGNED: &str = "signed-";
+pub(super) const BLOCKED: &str = "blocked-";
 
 /// Without a root of trust, cosign asks the public Sigstore for one.
 const EMPTY_ROOT: &str = r#"{"mediaType": "application/vnd.dev.sigstore.trustedroot+json;version=0.1"}"#;

@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::SitePair;
+use super::judges::{BLOCKED, SIGNED};
 use super::position::{PATIENCE, differences, reported, tags_at};
-use super::releases::{BLOCKED, SIGNED};
 use crate::checkers::none_of;
 use crate::client::{Client, Outcome, RequestError};
 use crate::fixture::each;

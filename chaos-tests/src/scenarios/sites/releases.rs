@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use super::judges::OutsideJudges;
+use super::judges::{BLOCKED, OutsideJudges, SIGNED};
 use super::position::PATIENCE;
 use crate::client::{Client, Method, Pushed, Way};
 use crate::cluster::Cluster;
@@ -16,10 +16,6 @@ use crate::fixture::flotilla;
 use crate::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use crate::wait::patiently;
 use crate::workload::random;
-
-/// How tags begin whose image was signed before it got them, and those whose image is blocked afterwards.
-pub(super) const SIGNED: &str = "signed-";
-pub(super) const BLOCKED: &str = "blocked-";
 
 const APP: &str = "prod/app";
 const WEB: &str = "prod/web";

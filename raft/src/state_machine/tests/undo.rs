@@ -62,8 +62,8 @@ fn a_tag_returns_to_the_place_of_its_last_push_unless_it_has_changed_again() {
 #[test]
 fn deleted_repositories_hold_as_much_again_as_their_quota() {
     let mut memory = after(r#"level 7; space {"retained":[],"quotas":[{"repositories":"t/**","bytes":10}]}"#);
-    play(&mut memory, "link t/a 123456789 x; put t/a m v1 123456789; shelve t/a");
-    play(&mut memory, "link t/b abcdefghi x; put t/b n v1 abcdefghi; shelve t/b");
+    play(&mut memory, "link t/a 123456789 x; put t/a m v1 123456789; shelve t/a; resume t/a");
+    play(&mut memory, "link t/b abcdefghi x; put t/b n v1 abcdefghi; shelve t/b; resume t/b");
     assert!(matches!(memory.one(command("link t/c z x")).result, Err(Refusal::QuotaExceeded { used_bytes: 10, .. })));
     play(&mut memory, "delete-repository t/a; link t/c 0123456789 x; revive t/b n");
     assert_eq!(memory.row(&keys::folder("t")), Some(20_u64));
