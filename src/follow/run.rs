@@ -157,7 +157,8 @@ impl Follower {
 
     /// Reads the changes ahead of their images, so that blocks do not wait and the lag is known.
     async fn keep_reading(&self, mut position: SourcePosition) -> Result<(), FollowError> {
-        let (mut copied, mut checked) = (None, if self.record.is_exact { self.record.advanced } else { u64::MAX });
+        let (mut copied, mut checked) =
+            (None, if self.record.is_exact { self.record.advanced.max(self.record.since) } else { u64::MAX });
         loop {
             let changes;
             (changes, copied) = self.insist(Duty::Reading, || self.read(position, copied)).await?;
