@@ -68,13 +68,13 @@ async fn offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQue
     blocking_http(move || {
         let diverged = |message| HttpError::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message);
         if asked.source.is_some() && asked.source != offer.registry.cluster_id()? {
-            return Err(diverged("it is another cluster than before, or was restored from a backup"));
+            return Err(diverged("it is not the same cluster as before, or was restored from a backup"));
         }
         if let Some(known) = asked.position()
             && (known.revision > applied
                 || ![0, known.changed_ms].contains(&offer.position(known.revision)?.changed_ms))
         {
-            return Err(diverged("it has another history than before, so its disks were restored from a backup"));
+            return Err(diverged("its history has changed, so its disks must have been restored from a backup"));
         }
         Ok((offer, asked))
     })

@@ -17,7 +17,7 @@ use crate::image::ShortDigest;
 const PATH: &str = "/api/v1/follows";
 
 const NO_DOCUMENT: &str =
-    "This site follows no other one: apply a document with `kind: follow`. To switch sites, each needs one";
+    "This site does not follow another one: apply a document with `kind: follow`. To switch sites, each needs one";
 
 /// How often `wait` asks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -234,7 +234,7 @@ pub(super) fn overview(follows: &[FollowStatus]) -> String {
 
 fn completeness(status: &FollowStatus) -> String {
     match status.complete_revision {
-        Some(revision) => format!("Everything of {} up to its revision {revision} is here.", status.name),
+        Some(revision) => format!("Everything from {} up to its revision {revision} is here.", status.name),
         None => format!("No revision of {} is known to be complete here.", status.name),
     }
 }

@@ -106,13 +106,11 @@ impl Delete {
                 ));
             }
         }
-        let is_kept = self
-            .query
-            .node
-            .get::<DeletedRepositories>("/api/v1/deleted-repositories")
-            .await
-            .is_ok_and(|(it, _)| !it.erases);
-        ensure!(self.yes || is_confirmed(name, self.erase || !is_kept)?, "Nothing was deleted");
+        if !self.yes {
+            let deleted = self.query.node.get::<DeletedRepositories>("/api/v1/deleted-repositories").await;
+            let is_kept = !self.erase && deleted.is_ok_and(|(it, _)| !it.erases);
+            ensure!(is_confirmed(name, !is_kept)?, "Nothing was deleted");
+        }
         // With slashes, some names would be those of other routes.
         let path = format!("/api/v1/repositories/{}?erase={}", name.as_str().replace('/', "%2F"), self.erase);
         let text = |done: &RepositoryDeleted| match &done.restorable_until {

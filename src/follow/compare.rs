@@ -32,7 +32,7 @@ pub(super) async fn next_differences(
     let is_ordered =
         after.iter().cloned().chain(entries.iter().map(SourceEntry::key)).is_sorted_by(|one, next| one < next);
     if !is_ordered || !entries.iter().all(|entry| here.scope.covers(entry.repository.as_str())) {
-        return Err(FollowError::Temporary("the source has listed something else than it was asked for".to_owned()));
+        return Err(FollowError::Temporary("the source has sent a list that does not match the request".to_owned()));
     }
     Ok(blocking(move || {
         let own = here.inventory(after)?;

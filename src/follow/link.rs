@@ -90,7 +90,7 @@ impl SiteLink {
                 .await?;
         Ok(blocking(move || serde_json::from_slice(&body))
             .await?
-            .context("the other site does not answer as Flotilla does")?)
+            .context("the other site has sent an unexpected response: check `urls`")?)
     }
 
     /// Begins to read a blob at an offset. Unless the status is 206, it begins at 0.

@@ -86,7 +86,7 @@ impl Follows {
                 None => sleep(PAUSE).await,
                 Some(FollowRole::Leading) => {
                     return Some(format!(
-                        "nothing is copied, and this site takes pushes: it has taken over, the other one follows it, or `urls` names itself. Only \
+                        "nothing is copied, and this site takes pushes: it has taken over, the other one follows it, or `urls` points here. Only \
                          `flotilla follow hand-over {short}` and `resume` change that"
                     ));
                 }
