@@ -149,9 +149,9 @@ impl World {
     pub(super) async fn report(&mut self) -> Result<()> {
         if self.reporter.is_some() {
             let kubeconfig = self.folder.path().join(REMOTE).display().to_string();
-            self.registry
-                .run(&["reporter", "run", "--cluster", REMOTE, "--kubeconfig", &kubeconfig, "--once"], "")
-                .await?;
+            let command = ["reporter", "run", "--cluster", REMOTE, "--kubeconfig", &kubeconfig, "--once"];
+            // It is refused as outdated if the running reporter overtakes it.
+            until_ok(SOON, "a report is accepted", async || self.registry.run(&command, "").await).await?;
         }
         self.has_unreported_pod = false;
         Ok(())

@@ -45,7 +45,6 @@ const COMMANDS: &[(&str, &str)] = &[
     ("retention run", "POST /api/v1/retention/run"),
     ("repository restore", "POST /api/v1/deleted-repositories/{repository}/restore"),
     ("undo, repository delete --erase", "POST /api/v1/undo"),
-    ("retention plan -f", "POST /api/v1/retention/preview"),
     ("reporter run", "PUT /api/v1/clusters/{name}/report"),
     ("reporter list", "GET /api/v1/clusters"),
     ("follow hand-over, follow take-over, follow resume", "POST /api/v1/follows/{name}/resume"),
