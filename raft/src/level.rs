@@ -106,6 +106,12 @@ pub const REPORTERS: u32 = 7;
 /// A cluster can follow another one. Pushing a tag again is recorded among the changes.
 pub const FOLLOWS: u32 = 7;
 
+/// Revocations, and the hashes of passwords and tokens that have ended, are rows of the state.
+pub const ENDED_SECRETS: u32 = 8;
+
+/// A rollback revives an image and moves its tag in one command, and the deletion of a manifest can have conditions.
+pub const PRECONDITIONS: u32 = 8;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
@@ -123,7 +129,7 @@ impl Default for Levels {
 
 impl Levels {
     /// The levels that this release supports.
-    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: LISTINGS };
+    pub const SUPPORTED: Self = Self { lowest: FIRST, highest: ENDED_SECRETS };
 
     /// # Errors
     /// `Incompatible` if a state of this level is not supported. The text says what to do.
