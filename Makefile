@@ -73,13 +73,17 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	cargo build --release --locked --bin flotilla
 	tests/tools/build-release 0.11.0 oldest
 	tests/tools/build-release 0.12.0 0.12.0
+	tests/tools/build-release 0.14.0 0.14.0
 	FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla cargo test --workspace --no-default-features --locked --test it -- --ignored --skip conformance::
+	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.14.0/flotilla FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla \
+		cargo test --workspace --no-default-features --locked --test it -- mixed_releases::
 	$(CHAOS) run --minutes 60
 	$(CHAOS) life --minutes 20 --jobs 3
 	$(CHAOS) life --minutes 10 --nodes 3
 	$(CHAOS) upgrade
 	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/oldest/flotilla $(CHAOS) upgrade
 	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.12.0/flotilla $(CHAOS) upgrade
+	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.14.0/flotilla $(CHAOS) upgrade
 	$(CHAOS) kill-leader --times 20
 	$(CHAOS) handover --times 20
 	$(CHAOS) kill-all --times 20

@@ -61,7 +61,7 @@ pub fn run() -> ExitCode {
     signals::end_first_process();
     name_service::use_built_in_sources();
     // The whole process uses one cryptography provider, which must be chosen before any connection is opened.
-    if rustls::crypto::ring::default_provider().install_default().is_err() {
+    if secret::crypto_provider().install_default().is_err() {
         eprintln!("flotilla: another cryptography provider is already installed");
         return ExitCode::FAILURE;
     }

@@ -21,6 +21,7 @@ type PieceSink<'a> = &'a mut (dyn FnMut(&[u8]) + Send);
 /// The beginning of every HTTP client: no proxies.
 pub fn http() -> reqwest::ClientBuilder {
     // reqwest needs a cryptography provider even without TLS. After the first call, one is already installed.
+    #[expect(deprecated, reason = "the registry uses ring, too")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::builder().no_proxy()
 }

@@ -42,6 +42,7 @@ async fn start_with(dir: &Path, levels: Levels) -> Result<Consensus, StartError>
         levels,
     };
     // reqwest needs it even without TLS. Another test may have installed it.
+    #[expect(deprecated, reason = "the registry uses ring, too")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     Consensus::start(options, &crate::network::Dialer::new(reqwest::Client::builder)).await
 }

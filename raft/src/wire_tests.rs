@@ -592,3 +592,15 @@ fn every_golden_file_is_read_by_a_test() {
         assert!(is_read, "{name}.hex is read by no test: released bytes must stay readable");
     }
 }
+
+#[test]
+fn a_handover_only_overrides_the_lease_of_the_leader_before_the_candidate() {
+    let leader = |term| crate::types::Vote::from(VoteForm { term, node: 1, committed: true });
+    let candidate = VoteForm { term: 8, node: 2, committed: false };
+    let allowed_by = |handed_over, own| {
+        ElectionForm { vote: candidate, last: None, handed_over }.into_request(own).leadership_transfer_from
+    };
+    assert_eq!(allowed_by(true, leader(7)), Some(leader(7)));
+    assert_eq!(allowed_by(true, leader(8)), None);
+    assert_eq!(allowed_by(false, leader(7)), None);
+}

@@ -25,7 +25,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::blocking::blocking;
 use crate::config::TlsFiles;
-use crate::secret::ClusterSecret;
+use crate::secret::{ClusterSecret, crypto_provider};
 use crate::timestamp::{now, rfc3339};
 use crate::values::pem;
 
@@ -88,7 +88,7 @@ impl Current {
         for root in &authorities {
             roots.add(root.clone()).with_context(|| format!("invalid certificate authority: {}", file.display()))?;
         }
-        let callers = WebPkiClientVerifier::builder(Arc::new(roots)).build();
+        let callers = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto_provider().into()).build();
         let callers = callers.with_context(|| file.display().to_string())?;
         Ok(Self { certificate, authorities, callers: Some(callers), issuer: String::new(), services })
     }
@@ -194,7 +194,9 @@ impl PortCertificate {
 
     /// The TLS configuration of the port, for TLS 1.2 and 1.3.
     pub(crate) fn server_config(self: &Arc<Self>) -> ServerConfig {
-        let builder = ServerConfig::builder();
+        let builder = ServerConfig::builder_with_provider(crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("ring has cipher suites for these versions");
         let has_callers = matches!(&self.source, CertificateSource::Files(TlsFiles { client_ca: Some(_), .. }));
         let builder = match has_callers {
             false => builder.with_no_client_auth(),

@@ -33,6 +33,7 @@ use socket2::{SockRef, Socket};
 
 pub(crate) use file::{Purpose, Secret, decode, encode, generate};
 use tls::Keys;
+pub(crate) use tls::crypto_provider;
 
 use crate::blocking::blocking;
 use crate::config::Config;

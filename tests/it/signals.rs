@@ -105,6 +105,7 @@ async fn a_node_ends_while_it_asks_for_its_secret_or_needs_another_release() -> 
         return Ok(());
     }
     // The proxy needs one, and another test may have installed it.
+    #[expect(deprecated, reason = "the registry uses ring, too")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (folder, api_server) = (tempfile::tempdir()?, Proxy::start("")?);
     let (asked, mut was_asked) = tokio::sync::watch::channel(());

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use flotilla_storage::StorageError;
 use futures::future::join_all;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::VoteRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -13,6 +15,7 @@ use super::{Consensus, Removal};
 use crate::command::Proposal;
 use crate::member::NodeId;
 use crate::network::{Call, JoinReply, JoinRequest, ProposeReply, ReadIndexReply, RemoveReply};
+use crate::types::TypeConfig;
 use crate::wire::forms::{AppendForm, AppendedForm, ElectedForm, ElectionForm, TransferForm, TransferredForm};
 use crate::wire::{self, Kind};
 
@@ -66,11 +69,11 @@ impl Consensus {
                 written(&AppendedForm::from(raft.append_entries(request).await.map_err(stopped)?))
             }
             Call::Vote => {
-                let request = self.election(body)?.into();
+                let request = self.election(body)?;
                 written(&ElectedForm::from(raft.vote(request).await.map_err(stopped)?))
             }
             Call::PreVote => {
-                let request = self.election(body)?.into();
+                let request = self.election(body)?;
                 written(&ElectedForm::from(raft.pre_vote(request).await.map_err(stopped)?))
             }
             Call::Transfer => {
@@ -121,10 +124,11 @@ impl Consensus {
 
     /// A request for a vote. A candidate that lacks a part of the log that it had confirmed counts as one without a log, so
     /// that it cannot win.
-    fn election(&self, body: &[u8]) -> Result<ElectionForm, ServeError> {
+    fn election(&self, body: &[u8]) -> Result<VoteRequest<TypeConfig>, ServeError> {
         let mut request: ElectionForm = read(body)?;
         let confirmed = self.inner.confirmed.index(request.vote.node);
         request.last = request.last.filter(|last| last.index >= confirmed);
-        Ok(request)
+        let own = self.raft().metrics().borrow_watched().vote;
+        Ok(request.into_request(own))
     }
 }

@@ -168,6 +168,7 @@ mod tests {
     use super::*;
 
     async fn failure(url: String, limit: Duration) -> ConnectionFailure {
+        #[expect(deprecated, reason = "the registry uses ring, too")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder().no_proxy().timeout(limit).build().unwrap();
         ConnectionFailure::of(&client.get(url).send().await.unwrap_err())

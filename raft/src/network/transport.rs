@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use serde::Serialize;
@@ -126,7 +126,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let term = rpc.vote.leader_id.term;
         let confirmed = self.confirmed.expected(self.target, term);
         let appended = self.call::<_, AppendedForm>(Call::Append, &AppendForm::from(&rpc), APPEND_LIMIT).await?;
@@ -140,10 +140,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         if appended == AppendedForm::All {
             self.confirmed.matched(self.target, term, rpc.entries.last().map_or(previous, |last| last.log_id.index));
         }
-        Ok(match appended {
-            AppendedForm::HigherVote(vote) => AppendEntriesResponse::HigherVote(self.newer_vote(rpc.vote, vote.into())),
-            _ => appended.into(),
-        })
+        match appended.into_result(&rpc) {
+            Some(Err(AppendError::HigherVote(vote))) => {
+                Ok(Err(AppendError::HigherVote(self.newer_vote(rpc.vote, vote))))
+            }
+            Some(result) => Ok(result),
+            None => Err(RPCError::Network(NetworkError::from_string("it reports a conflict before the first entry"))),
+        }
     }
 
     async fn vote(

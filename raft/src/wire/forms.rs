@@ -1,14 +1,14 @@
-//! Our own encodings of openraft's types. openraft is pinned to an alpha version, and the next one may encode them
-//! differently (docs/adr/0010). So openraft's types are never written to disk or sent to another node. They are
-//! converted at the edges: in `raft_log`, `state_store` and `network`.
+//! Our own encodings of openraft's types. Its next release may encode them differently (docs/adr/0010), so they are
+//! never written to disk or sent to another node. They are converted at the edges: in `raft_log`, `state_store` and
+//! `network`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_storage::StorageError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
@@ -211,25 +211,27 @@ pub(crate) enum AppendedForm {
     HigherVote(VoteForm),
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for AppendedForm {
-    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::All,
-            AppendEntriesResponse::PartialSuccess(log_id) => Self::UpTo(log_id.map(LogIdForm::from)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<AppendResult<TypeConfig>> for AppendedForm {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            // A follower takes all entries of a request or none.
+            Ok(_) => Self::All,
+            // Without the hint, the leader finds the last common entry by bisection.
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendedForm> for AppendEntriesResponse<TypeConfig> {
-    fn from(form: AppendedForm) -> Self {
-        match form {
-            AppendedForm::All => Self::Success,
-            AppendedForm::UpTo(log_id) => Self::PartialSuccess(log_id.map(LogId::from)),
-            AppendedForm::Conflict => Self::Conflict,
-            AppendedForm::HigherVote(vote) => Self::HigherVote(vote.into()),
-        }
+impl AppendedForm {
+    /// What this answer to `request` means to the leader; `None` if it cannot be an answer to that request.
+    pub(crate) fn into_result(self, request: &AppendEntriesRequest<TypeConfig>) -> Option<AppendResult<TypeConfig>> {
+        Some(match self {
+            Self::All => Ok(request.entries.last().map(|last| last.log_id).or(request.prev_log_id)),
+            Self::UpTo(log_id) => Ok(log_id.map(LogId::from)),
+            Self::Conflict => Err(AppendError::Conflict { log_id: request.prev_log_id?, hint: None }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
+        })
     }
 }
 
@@ -249,14 +251,20 @@ impl From<VoteRequest<TypeConfig>> for ElectionForm {
         Self {
             vote: request.vote.into(),
             last: request.last_log_id.map(LogIdForm::from),
-            handed_over: request.leadership_transfer,
+            handed_over: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl From<ElectionForm> for VoteRequest<TypeConfig> {
-    fn from(form: ElectionForm) -> Self {
-        Self { vote: form.vote.into(), last_log_id: form.last.map(LogId::from), leadership_transfer: form.handed_over }
+impl ElectionForm {
+    /// The request as a voter with the vote `own` takes it.
+    ///
+    /// openraft only lets a handover override the lease of the leader that asked for it. The form does not name that
+    /// leader, but it led the term before the candidate's. So a late request cannot depose a newer leader.
+    pub(crate) fn into_request(self, own: Vote) -> VoteRequest<TypeConfig> {
+        let is_next_term = own.leader_id.term.checked_add(1) == Some(self.vote.term);
+        let leadership_transfer_from = if self.handed_over && is_next_term { Some(own) } else { None };
+        VoteRequest { vote: self.vote.into(), last_log_id: self.last.map(LogId::from), leadership_transfer_from }
     }
 }
 
