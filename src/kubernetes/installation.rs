@@ -111,7 +111,8 @@ impl Installation {
         let name = format!("{}-cluster", self.name);
         let data = BTreeMap::from([
             (CLUSTER_KEY.to_owned(), cluster_id.to_string()),
-            (AUTHORITY_KEY.to_owned(), authority.to_owned()),
+            // With a line end, so that the files of two clusters can be joined.
+            (AUTHORITY_KEY.to_owned(), format!("{authority}\n")),
         ]);
         let maps = self.config_maps();
         let found = maps.get_opt(&name).await.with_context(|| format!("cannot read the ConfigMap {name}"))?;

@@ -16,12 +16,13 @@ use rcgen::{
 };
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::hmac;
-use rustls::crypto::ring::{default_provider, sign::any_eddsa_type};
+use rustls::crypto::ring::sign::any_eddsa_type;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
+use super::tls::crypto_provider;
 use crate::values::pem::{self, Pem, SECRET_LINE};
 
 /// The most secret lines in a file. A rotation needs two.
@@ -115,7 +116,7 @@ impl Secret {
         let key = pem.private_key().ok().context(incomplete)?;
         let authority_key = KeyPair::try_from(&key).ok().context(incomplete)?;
         // The reason could differ between two keys.
-        CertifiedKey::from_der(vec![certificate.clone()], key, &default_provider())
+        CertifiedKey::from_der(vec![certificate.clone()], key, &crypto_provider())
             .ok()
             .context("the certificate and the private key of the certificate authority do not match")?;
         let authority = pem::write(&[certificate]).trim_end().to_owned();
@@ -145,11 +146,13 @@ impl Secret {
         certificate.distinguished_name.push(DnType::CommonName, "Flotilla registry");
         certificate.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         certificate.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        // Strict clients require it, and it tells apart the authorities of two clusters, which have the same name.
+        certificate.use_authority_key_identifier_extension = true;
         (certificate.not_before, certificate.not_after) = ((now - BACKDATED).into(), (now + LIFETIME).into());
         let issuer = Issuer::from_ca_cert_pem(&self.authority, &self.authority_key)?;
         let certificate = certificate.signed_by(&key, &issuer)?;
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
-        Ok(CertifiedKey::from_der(vec![certificate.der().clone()], key.into(), &default_provider())?)
+        Ok(CertifiedKey::from_der(vec![certificate.der().clone()], key.into(), &crypto_provider())?)
     }
 
     /// Signs a message with the first line.

@@ -1,0 +1,50 @@
+//! OpenSSL's strict mode, which Python uses since 3.13, accepts the certificates that nodes issue.
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
+use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+use tokio::process::Command;
+
+use crate::fixture::{RUNTIME, SOON};
+
+#[test]
+fn a_strict_client_trusts_a_new_and_an_earlier_authority_at_once() -> Result<()> {
+    let Some(former) = tools::former()? else { return Ok(()) };
+    RUNTIME.block_on(async {
+        let options = Options { nodes: 1, ..Options::with_args(["--tls-enabled=true"]) };
+        let new = Cluster::launch(&options)?;
+        // The earlier release makes the authority.
+        let upgraded = Cluster::launch(&Options { binary: Some(former), ..options })?;
+        upgraded.node(0).kill();
+        upgraded.node(0).set_program(&binary()?);
+        upgraded.node(0).restart()?;
+
+        let authorities = tempfile::NamedTempFile::new()?;
+        fs::write(&authorities, [authority_of(&new).await?, authority_of(&upgraded).await?].concat())?;
+        for cluster in [&new, &upgraded] {
+            until_ok(SOON, "OpenSSL trusts the node", async || connect(cluster, authorities.path()).await).await?;
+        }
+        Ok(())
+    })
+}
+
+async fn authority_of(cluster: &Cluster) -> Result<Vec<u8>> {
+    let output = Command::new(binary()?).args(["ca", "--secret-file"]).arg(cluster.secret_file()).output().await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(output.stdout)
+}
+
+async fn connect(cluster: &Cluster, authorities: &Path) -> Result<()> {
+    let address = cluster.node(0).url.trim_start_matches("http://");
+    let mut openssl = Command::new("openssl");
+    openssl.args(["s_client", "-connect", address, "-verify_hostname", "localhost"]);
+    openssl.args(["-x509_strict", "-verify_return_error", "-CAfile"]).arg(authorities);
+    let output = openssl.stdin(Stdio::null()).output().await.context("openssl")?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
