@@ -11,7 +11,7 @@ use super::decide::{Blocked, Facts, Known};
 use super::documents::Compiled;
 use super::lookups::Lookups;
 use crate::documents::block::Block;
-use crate::documents::demand::Demand;
+use crate::documents::demand::{Demand, is_of_type};
 use crate::documents::images::ImageRules;
 use crate::documents::signer::Signer;
 use crate::image::ImageGraph;
@@ -219,7 +219,7 @@ impl Facts for AsOf<'_> {
             match attached.statement {
                 Ok(statement) => match statement.check(subject, demand, now_ms) {
                     Ok(()) => return true,
-                    Err(cause) if statement.kind == demand.kind => object(cause),
+                    Err(cause) if is_of_type(&statement.kind, &demand.kind) => object(cause),
                     Err(_) => {}
                 },
                 Err(Unusable::Unread(reason)) => drop(unread.get_or_insert(reason)),

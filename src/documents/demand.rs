@@ -14,6 +14,9 @@ use crate::values::duration;
 /// The type of statement that `cosign sign` makes. Only this one approves an image: CI signs failed scans with the same key.
 pub(crate) const APPROVAL: &str = "https://sigstore.dev/cosign/sign/v1";
 
+/// The type of an SBOM in SPDX. GitHub appends the version of SPDX, as in `/v2.3`, and cosign does not.
+const SPDX: &str = "https://spdx.dev/Document";
+
 /// The earliest warning before an attestation becomes too old.
 const NOTICE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
@@ -24,8 +27,8 @@ const SHORT_NAMES: [(&str, &str); 10] = [
     ("slsaprovenance", "https://slsa.dev/provenance/v0.2"),
     ("slsaprovenance02", "https://slsa.dev/provenance/v0.2"),
     ("slsaprovenance1", "https://slsa.dev/provenance/v1"),
-    ("spdx", "https://spdx.dev/Document"),
-    ("spdxjson", "https://spdx.dev/Document"),
+    ("spdx", SPDX),
+    ("spdxjson", SPDX),
     ("cyclonedx", "https://cyclonedx.org/bom"),
     ("link", "https://in-toto.io/Link/v1"),
     ("openvex", "https://openvex.dev/ns"),
@@ -104,9 +107,19 @@ pub(crate) fn statement_type(text: &str) -> Result<String, String> {
     }
 }
 
+/// Whether a statement of the type `kind` is one of the type `wanted`. SPDX without a version stands for all versions.
+pub(crate) fn is_of_type(kind: &str, wanted: &str) -> bool {
+    if wanted == SPDX
+        && let Some(version) = kind.strip_prefix(SPDX).and_then(|rest| rest.strip_prefix("/v"))
+    {
+        return version.starts_with(|first: char| first.is_ascii_digit());
+    }
+    kind == wanted
+}
+
 /// The short name of a type of statement, or else its URI.
 pub(crate) fn short_type(uri: &str) -> &str {
-    SHORT_NAMES.iter().find(|(_, long)| *long == uri).map_or(uri, |(short, _)| short)
+    SHORT_NAMES.iter().find(|(_, long)| is_of_type(uri, long)).map_or(uri, |(short, _)| short)
 }
 
 fn names(field: &str, signers: Vec<String>) -> Result<Vec<String>, String> {

@@ -43,6 +43,7 @@ mod spelling;
 mod split;
 #[cfg(test)]
 mod stand_ins;
+mod unknown_authority;
 pub(crate) mod upstreams;
 
 use std::collections::BTreeSet;

@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 use super::identity::KeylessIdentity;
 #[cfg(test)]
 use super::stand_ins;
+use super::unknown_authority::UnknownAuthority;
 use super::{InvalidDocument, yaml};
 use crate::values::name;
 use crate::values::public_key::PublicKey;
@@ -49,6 +50,8 @@ pub(crate) struct Signer {
     pub(crate) credential: Credential,
     /// A repository that holds its signatures of images in other repositories.
     pub(crate) repository: Option<RepositoryName>,
+    /// A new version of the document, as with a new root, begins without this.
+    pub(crate) unknown_authority: UnknownAuthority,
 }
 
 /// How the signatures of a signer are recognised.
@@ -83,6 +86,7 @@ impl Signer {
             name,
             credential: credential.map_err(InvalidDocument)?,
             repository: repository.map_err(|reason| InvalidDocument(format!("repository: {reason}")))?,
+            unknown_authority: UnknownAuthority::default(),
         })
     }
 

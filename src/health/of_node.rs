@@ -53,8 +53,28 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(running_images(node));
     found.extend(failover(node));
     found.extend(outdated_names(node));
+    found.extend(unknown_authorities(node));
     found.extend(tasks::failing(node));
     found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()
+}
+
+/// The keyless signers for whom this node has seen a signature of an authority or a log that their root lacks.
+fn unknown_authorities(node: &Node) -> Vec<Problem> {
+    // If the state cannot be read, `of_state` reports that.
+    let signers = node.documents.signers(node.consensus.registry()).unwrap_or_default();
+    let mut found = Vec::new();
+    for signer in signers {
+        let Some(repository) = signer.unknown_authority.seen_in() else { continue };
+        let message = format!(
+            "the root of the signer {} looks out of date: a signature in {repository} claims the signer's identity, but \
+             names a certificate authority or a log that the root lacks",
+            signer.name
+        );
+        let remedy = "Put the current trusted_root.json into the signer's `root`, from Sigstore or GitHub itself. If the root \
+                      is current, the signature is not genuine: delete it";
+        found.push(Problem::new(ProblemKind::RootOutdated, &signer.name, message, remedy));
+    }
+    found
 }
 
 /// A node answers pings until it has finished its requests.

@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use super::keyless::{EVIDENCE, Evidence, certify, has_certificate};
 use super::predicate::time_of;
 use super::{Statement, Unusable};
-use crate::documents::demand::APPROVAL;
+use crate::documents::demand::{APPROVAL, is_of_type};
 use crate::documents::signer::Signer;
 use crate::image::{Descriptor, Manifest};
 use crate::values::pem::BASE64;
@@ -97,7 +97,7 @@ pub(crate) fn is_signed_type(artifact_type: Option<&str>) -> Option<bool> {
 
 /// Whether annotations say that a statement has another type.
 pub(super) fn hints_otherwise<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a String)>, kind: &str) -> bool {
-    hint(annotations).is_some_and(|hint| hint != kind)
+    hint(annotations).is_some_and(|hint| !is_of_type(hint, kind))
 }
 
 /// The type of a statement according to annotations. Nobody has signed them.

@@ -108,9 +108,17 @@ pub(super) fn certify(
                 };
                 let reason = format!("it cannot be verified: {reason}{advice}");
                 statement.failures.extend(own.iter().map(|(name, _)| ((*name).clone(), reason.clone())));
+                if is_foreign && let Some(claimed) = &claimed {
+                    let claimed_signers = own.iter().filter(|(_, identity)| identity.check(claimed).is_ok());
+                    statement.outdated_roots.extend(claimed_signers.map(|(name, _)| (*name).clone()));
+                }
                 statement.certificate = statement.certificate.take().or(claimed.map(|claimed| *claimed));
             }
         }
+    }
+    // One identity can sign with two instances of Sigstore, as GitHub's workflows do for public and private repositories.
+    if statement.is_certified() {
+        statement.outdated_roots.clear();
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use flotilla_storage::Digest;
 use quick_cache::sync::Cache;
 
-use crate::documents::demand::{APPROVAL, Demand, short_type};
+use crate::documents::demand::{APPROVAL, Demand, is_of_type, short_type};
 use crate::timestamp::{self, rfc3339};
 use crate::values::sigstore::SigningCertificate;
 
@@ -46,6 +46,8 @@ pub(crate) struct Statement {
     pub(crate) mismatches: Vec<(String, String)>,
     /// Those whose root does not verify it, each with the reason.
     pub(crate) failures: Vec<(String, String)>,
+    /// The keyless signers whose identity it claims, but whose root lacks its authority or log.
+    pub(crate) outdated_roots: Vec<String>,
 }
 
 /// Why a signature cannot be used.
@@ -108,7 +110,7 @@ impl Statement {
         if !self.subjects.contains(subject) {
             return Err(Shortfall::Unsigned.because("it is about another image"));
         }
-        if self.kind != demand.kind {
+        if !is_of_type(&self.kind, &demand.kind) {
             return Err(Shortfall::Unsigned.because(match demand.kind.as_str() {
                 APPROVAL => format!(
                     "an attestation does not approve an image; to require it, write `attested: {{type: {}, by: [{}]}}`",
@@ -182,5 +184,33 @@ impl VerifiedStatements {
 impl Default for VerifiedStatements {
     fn default() -> Self {
         Self::up_to(VERIFIED_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_storage::Algorithm;
+
+    use super::*;
+    use crate::documents::demand::statement_type;
+
+    #[test]
+    fn an_spdx_statement_of_any_version_meets_a_demand_without_one() {
+        let subject = Digest::of(Algorithm::Sha256, b"image");
+        let meets = |kind: &str, demanded: &str| {
+            let signers = vec!["ci".to_owned()];
+            let demand =
+                Demand { signers: signers.clone(), kind: statement_type(demanded).expect("valid"), max_age: None };
+            let statement =
+                Statement { signers, subjects: vec![subject], kind: kind.to_owned(), ..Statement::default() };
+            statement.check(&subject, &demand, 0).is_ok()
+        };
+        assert!(meets("https://spdx.dev/Document", "spdxjson"));
+        assert!(meets("https://spdx.dev/Document/v2.3", "spdxjson"));
+        assert!(meets("https://spdx.dev/Document/v3", "spdx"));
+        assert!(!meets("https://spdx.dev/Document/vague", "spdxjson"));
+        assert!(!meets("https://spdx.dev/Document/v2.2", "https://spdx.dev/Document/v2.3"));
+        assert!(!meets("https://spdx.dev/Document", "https://spdx.dev/Document/v2.3"));
+        assert!(!meets("https://slsa.dev/provenance/v1/v2", "slsaprovenance1"));
     }
 }

@@ -10,7 +10,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::formats::{COUNT_MAX, Layer, SIZE_MAX, hint, is_signed_type, signatures_in, verify_memory};
 use super::{Statement, Unusable, VerifiedStatements};
-use crate::documents::demand::APPROVAL;
+use crate::documents::demand::{APPROVAL, is_of_type};
 use crate::documents::signer::Signer;
 use crate::http::memory::Share;
 use crate::image::{Companion, ImageGraph, Manifest};
@@ -56,7 +56,7 @@ impl ReferrerLabel {
     fn turn(&self, wanted: &str) -> usize {
         match (self.is_signature, &self.kind) {
             (Some(false), _) => 3,
-            (_, Some(kind)) if kind != wanted => 2,
+            (_, Some(kind)) if !is_of_type(kind, wanted) => 2,
             (None, None) => 1,
             _ => 0,
         }
@@ -202,7 +202,13 @@ impl SignatureSearch<'_> {
         let verified = self.verified.0.get_or_insert_with(&layer.identity(self.signers), || {
             self.with_content(&digest, body, size, verify_memory(self.signers), verify)?
         });
-        Ok(verified.and_then(|verified| verified.map_err(Unusable::Invalid)))
+        let statement = verified.and_then(|verified| verified.map_err(Unusable::Invalid));
+        if let Ok(statement) = &statement {
+            for signer in self.signers.iter().filter(|signer| statement.outdated_roots.contains(&signer.name)) {
+                signer.unknown_authority.note(self.repository);
+            }
+        }
+        Ok(statement)
     }
 
     /// Reads content from `body` if that is in the state, and else from its file.

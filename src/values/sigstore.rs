@@ -292,7 +292,11 @@ impl Unverified {
             is_foreign: matches!(
                 error,
                 Error::TransparencyLog(TransparencyLogError::UnknownLog { .. })
-                    | Error::Certificate(CertificateError::ChainInvalid(_) | CertificateError::NoValidAuthority { .. })
+                    | Error::Certificate(
+                        CertificateError::ChainInvalid(_)
+                            | CertificateError::NoValidAuthority { .. }
+                            | CertificateError::Sct(_)
+                    )
                     | Error::Timestamp(TimestampError::Invalid(_))
             ),
             claimed: certificate.as_ref().map(|certificate| SigningCertificate::of(certificate).into()),

@@ -265,6 +265,32 @@ fn a_root_whose_authority_or_logs_have_ended_verifies_nothing_later_and_is_a_pro
 }
 
 #[test]
+fn a_signature_of_an_authority_or_a_log_that_the_root_lacks_is_a_problem_at_once() -> Result<()> {
+    with_images(async |cluster| {
+        let views = Views::of(cluster);
+        let current: Value = serde_json::from_str(&std::fs::read_to_string(data(ROOT))?)?;
+        // Valid for years to come, so only a signature can show what is missing.
+        let mut other_authority = current.clone();
+        other_authority["certificateAuthorities"][0]["certChain"] =
+            current["timestampAuthorities"][0]["certChain"].clone();
+        let mut other_log = current.clone();
+        other_log["ctlogs"][0] = current["tlogs"][0].clone();
+        for root in [other_authority, other_log] {
+            let mut outdated = signer(ROOT)?;
+            outdated["root"] = root.to_string().into();
+            cluster.client().apply(&outdated.to_string()).await?;
+            denies(cluster, "signed", "other-owner", "cannot be verified").await?;
+            views.lose(cluster, "root_outdated").await?;
+            denies(cluster, "signed", "cosign3", "`root` may be out of date").await?;
+            views.show(cluster, "root_outdated", "a signature in app claims the signer's identity").await?;
+            cluster.client().apply(&signer(ROOT)?.to_string()).await?;
+            views.lose(cluster, "root_outdated").await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 #[ignore = "prints a measurement: `make chaos` runs it"]
 fn first_reviews_of_keyless_signatures() -> Result<()> {
     with_images(async |cluster| {
