@@ -1,8 +1,12 @@
 //! What reporters and nodes send each other.
 
+use std::fmt;
+use std::marker::PhantomData;
+
 use flotilla_raft::{ClusterFacts, ReportedImage};
 use flotilla_storage::Digest;
-use serde::{Deserialize, Serialize};
+use serde::de::{Error as _, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 /// The most entries in a report.
@@ -43,10 +47,13 @@ pub(crate) struct ClusterReport {
     /// The uid of the namespace kube-system.
     pub(crate) identity: String,
     /// The platforms of the machines, such as `linux/amd64`.
+    #[serde(deserialize_with = "at_most::<FACTS_MAX, _, _>")]
     pub(crate) platforms: Vec<String>,
     /// The namespaces that the webhooks leave out.
+    #[serde(deserialize_with = "at_most::<FACTS_MAX, _, _>")]
     pub(crate) unchecked_namespaces: Vec<String>,
     /// Up to 50,000 entries.
+    #[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")]
     pub(crate) images: Vec<UsedImage>,
 }
 
@@ -73,12 +80,9 @@ impl ClusterReport {
     /// The report in the form of the state.
     ///
     /// # Errors
-    /// It exceeds a limit.
+    /// A text is too long.
     pub(super) fn into_parts(self) -> Result<(ClusterFacts, Vec<ReportedImage>), String> {
         let Self { identity, mut platforms, mut unchecked_namespaces, images, .. } = self;
-        if images.len() > ENTRIES_MAX || platforms.len().max(unchecked_namespaces.len()) > FACTS_MAX {
-            return Err(format!("a report may have {ENTRIES_MAX} images, and {FACTS_MAX} entries in its other lists"));
-        }
         let texts = platforms
             .iter()
             .chain(&unchecked_namespaces)
@@ -92,5 +96,61 @@ impl ClusterReport {
         let entries =
             images.into_iter().map(|UsedImage { image, namespace, digest }| ReportedImage { image, namespace, digest });
         Ok((ClusterFacts { identity, platforms, unchecked_namespaces }, entries.collect()))
+    }
+}
+
+/// Reads a list, and stops at the first entry beyond `MAX`. Short entries take many times their size in memory.
+fn at_most<'de, const MAX: usize, T: Deserialize<'de>, D: Deserializer<'de>>(list: D) -> Result<Vec<T>, D::Error> {
+    struct Entries<const MAX: usize, T>(PhantomData<T>);
+
+    impl<'de, const MAX: usize, T: Deserialize<'de>> Visitor<'de> for Entries<MAX, T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+            out.write_str("a list")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
+            let mut entries = Vec::new();
+            while let Some(entry) = list.next_element()? {
+                if entries.len() == MAX {
+                    return Err(A::Error::custom(format_args!(
+                        "a report may have {ENTRIES_MAX} images, and {FACTS_MAX} entries in its other lists"
+                    )));
+                }
+                entries.push(entry);
+            }
+            Ok(entries)
+        }
+    }
+
+    list.deserialize_seq(Entries::<MAX, T>(PhantomData))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn each_list_of_a_report_is_refused_before_its_end_is_read() {
+        let report = ClusterReport {
+            revision: 1,
+            time_ms: 1,
+            identity: "a".to_owned(),
+            platforms: vec!["linux/amd64".to_owned()],
+            unchecked_namespaces: vec!["a".to_owned()],
+            images: vec![UsedImage { image: "a".to_owned(), namespace: None, digest: None }],
+        };
+        let Value::Object(fields) = json!(report) else { unreachable!("a report is an object") };
+        for (name, list) in fields.iter().filter(|(_, value)| value.is_array()) {
+            let endless = format!("{{\"{name}\": [{}", format!("{},", list[0]).repeat(ENTRIES_MAX + 1));
+            let error = serde_json::from_str::<ClusterReport>(&endless).unwrap_err();
+            assert!(error.to_string().starts_with("a report may have"), "{name}: {error}");
+        }
+        let mut full = json!(report);
+        full["platforms"] = json!(vec!["a"; FACTS_MAX]);
+        assert!(serde_json::from_value::<ClusterReport>(full).is_ok());
     }
 }
