@@ -53,9 +53,10 @@ conformance: tools ## Run the official conformance tests: on one node, on three,
 	cargo test --locked --no-default-features --test it conformance -- --include-ignored --nocapture
 
 FUZZ_SECONDS ?= 600
+FUZZ_TARGETS ?= $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 
-fuzz: ## Fuzz each parser for FUZZ_SECONDS (600). Needs a nightly compiler and cargo-fuzz
-	@for target in path names ranges manifest documents envelope images review; do \
+fuzz: ## Fuzz each parser, or FUZZ_TARGETS, for FUZZ_SECONDS (600). Needs a nightly compiler and cargo-fuzz
+	@for target in $(FUZZ_TARGETS); do \
 		mkdir -p fuzz/corpus/$$target && cp -n fuzz/seeds/$$target/* fuzz/corpus/$$target/ 2>/dev/null; \
 		cargo +nightly fuzz run --target-dir $(TARGET_DIR)/fuzz $$target -- -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -print_final_stats=1 || exit 1; \
 	done

@@ -98,9 +98,15 @@ pub fn documents(text: &str) {
     }
 }
 
-/// A scan, an SBOM or the record of a build: its counts are those of its rows, which are sorted and have no control characters.
+/// A scan, an SBOM or the record of a build: it is read within its budget, and its counts are those of its rows, which are sorted
+/// and have no control characters.
 pub fn report(bytes: &[u8]) {
-    let reports::Report { summary, tables } = reports::read(bytes);
+    let reports::Report { summary, tables, cost } = reports::read(bytes);
+    let allowed = reports::Cost::allowed_for(bytes.len());
+    assert!(cost.steps <= allowed.steps && cost.bytes <= allowed.bytes, "{cost:?}");
+    let rows = tables.findings().count() + tables.packages().count();
+    assert!(tables.bytes() <= cost.bytes + rows, "the tables have more than was charged, and the ends of their lines");
+    assert!(!summary.is_too_costly || (summary.findings.is_none() && summary.packages.is_none()));
     let counted: u64 = summary.findings.unwrap_or_default().each().map(|(_, count)| count).sum();
     assert_eq!(counted, tables.findings().count() as u64);
     assert_eq!(summary.packages.unwrap_or_default(), tables.packages().count() as u64);

@@ -18,7 +18,7 @@ use crate::signatures::search::Files;
 
 /// The memory for parsing a manifest or a configuration, and a report, as a multiple of its size.
 pub(super) const DOCUMENT_MEMORY: usize = 12;
-const REPORT_MEMORY: usize = 4;
+const REPORT_MEMORY: usize = 1 + reports::KEPT_PER_BYTE;
 
 /// The most rows of one report that answer a question.
 const ANSWERS_MAX: usize = 100;
@@ -94,7 +94,7 @@ impl Examiner {
         self.size(repository, &layer.digest)?;
         let key = key_of(layer);
         self.shared.summaries.get(&key, || {
-            let Report { summary, tables } = self.report(repository, key)?;
+            let Report { summary, tables, .. } = self.report(repository, key)?;
             let build = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
             let named = build + size_of_val(summary.image.as_slice());
             let (bytes, table_bytes) = (named + summary.statement_type.len() + summary.tool.len(), tables.bytes());

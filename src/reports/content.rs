@@ -6,8 +6,8 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::json::Json;
-use super::tables::{Package, Severity, Tables, Vulnerability, cleaned, qualifier};
+use super::budget::Cost;
+use super::tables::{Package, Severity, Tables, Vulnerability, cleaned, is_blank, qualifier};
 use crate::documents::demand::short_type;
 use crate::image::Platform;
 
@@ -16,6 +16,8 @@ use crate::image::Platform;
 pub(crate) struct Report {
     pub(crate) summary: ReportSummary,
     pub(crate) tables: Tables,
+    /// What it took to read it.
+    pub(crate) cost: Cost,
 }
 
 /// A report without its tables.
@@ -40,6 +42,8 @@ pub(crate) struct ReportSummary {
     pub(crate) build: Option<Build>,
     /// Whether some entries were malformed, or there were too many.
     pub(crate) is_partial: bool,
+    /// Whether reading it has used up its budget. Then nothing else is known about it.
+    pub(crate) is_too_costly: bool,
 }
 
 /// How many findings there are of each severity.
@@ -94,6 +98,10 @@ fn without_login(source: &str) -> String {
     format!("{scheme}://{}", &rest[host..])
 }
 
+fn is_version(word: &str) -> bool {
+    word == "dev" || word.contains(|letter: char| letter.is_ascii_digit())
+}
+
 impl Report {
     pub(super) fn set_statement_type(&mut self, uri: &str) {
         self.summary.statement_type = cleaned(uri).collect();
@@ -108,7 +116,11 @@ impl Report {
     pub(super) fn set_tool(&mut self, name: &str) {
         if self.summary.tool.is_empty() {
             let name = String::from_iter(cleaned(name)).to_lowercase();
-            self.summary.tool = name.split(['-', ' ', '@']).next().unwrap_or_default().to_owned();
+            let mut words = name.split(['-', ' ', '@']);
+            let mut tool = Vec::from_iter(words.next());
+            // `dependency-check` and `dependency-track` are two programs.
+            tool.extend(words.take_while(|word| word.starts_with(char::is_alphabetic) && !is_version(word)));
+            self.summary.tool = tool.join("-");
         }
     }
 
@@ -123,13 +135,15 @@ impl Report {
         self.summary.platform = name.trim_end_matches('/').parse().ok().filter(|_| !architecture.is_empty());
     }
 
-    /// Notes the image by a list of `NAME@DIGEST` and by its id. One that was never in a registry may have got another config
+    /// Notes the image by its names, each `NAME@DIGEST` and with commas between them, and by its id. One that was never in a registry may have got another config
     /// on its way here.
-    pub(super) fn set_image(&mut self, names: Json<'_>, id: &str) {
+    pub(super) fn set_image(&mut self, names: &str, id: &str) {
         let digest = |name: &str| name.rsplit('@').next()?.parse::<Digest>().ok();
-        self.summary.image = names.joined(Json::text).split(", ").filter_map(digest).collect();
+        self.summary.image = names.split(", ").filter_map(digest).collect();
         if !self.summary.image.is_empty() {
             self.summary.image.extend(digest(id));
+            self.summary.image.sort();
+            self.summary.image.dedup();
         }
     }
 
@@ -149,7 +163,7 @@ impl Report {
 
     pub(super) fn add_finding(&mut self, finding: Vulnerability<'_>) {
         self.mark_as_scan();
-        self.summary.is_partial |= finding.id.trim().is_empty() || !self.tables.add_finding(finding);
+        self.summary.is_partial |= is_blank(finding.id) || !self.tables.add_finding(finding);
     }
 
     pub(super) fn add_package(&mut self, package: Package<'_>) {
@@ -158,7 +172,7 @@ impl Report {
             return;
         }
         self.summary.packages.get_or_insert(0);
-        self.summary.is_partial |= package.name.trim().is_empty() || !self.tables.add_package(package);
+        self.summary.is_partial |= is_blank(package.name) || !self.tables.add_package(package);
     }
 
     /// Sorts and counts the rows.

@@ -6,7 +6,8 @@ use quick_xml::events::{BytesStart, Event};
 
 use super::content::Report;
 use super::json::Json;
-use super::tables::{Package, ROWS_MAX, Severity, Vulnerability, cleaned};
+use super::ratings::{GITHUB, Rating, Ratings};
+use super::tables::{Package, ROWS_MAX, Vulnerability, cleaned};
 
 const FORMAT: &str = "CycloneDX";
 
@@ -16,6 +17,9 @@ const ELEMENTS_DEPTH: usize = 64;
 
 /// The most packages and other ids of one vulnerability.
 const AFFECTED_MAX: usize = 1000;
+
+/// The most names of the image that are read.
+const NAMES_MAX: usize = 16;
 
 /// The most bytes of the text of an XML element.
 const TEXT_MAX: usize = 64 << 10;
@@ -28,47 +32,57 @@ struct Component {
     name: String,
     version: String,
     url: String,
+    /// The source package that it was built from.
+    source: String,
+    /// Whether it is an operating system or a file in which Trivy has found packages.
+    is_target: bool,
+}
+
+/// What a finding needs to know about its component.
+struct KnownComponent {
+    name: String,
+    version: String,
+    /// Such as `debian`; empty unless it is the package of a distribution.
+    distribution: String,
 }
 
 #[derive(Default)]
 struct Advisory {
     id: String,
     aliases: Vec<String>,
-    /// The worst of its ratings.
-    severity: Option<Severity>,
+    /// The database in which it was found.
+    source: String,
+    ratings: Ratings,
     recommendation: String,
     state: String,
     /// The references of components.
     affects: Vec<String>,
 }
 
-impl Advisory {
-    fn rate(&mut self, word: &str) {
-        self.severity = self.severity.into_iter().chain([Severity::of(word)]).min();
-    }
-}
-
 /// A document while it is read.
 struct Bom<'a> {
     report: &'a mut Report,
-    /// The name and version of each component, by its reference.
-    components: HashMap<String, (String, String)>,
+    /// By their references.
+    components: HashMap<String, KnownComponent>,
 }
 
 impl Bom<'_> {
-    fn add_component(&mut self, Component { reference, kind, group, name, version, url }: Component) {
-        if kind == "file" || self.report.note_image(&url) {
+    fn add_component(&mut self, component: Component) {
+        let Component { reference, kind, group, name, version, url, source, is_target } = component;
+        if kind == "file" || is_target || self.report.note_image(&url) {
             return;
         }
         let separator = if url.starts_with("pkg:maven/") { ':' } else { '/' };
         let name = if group.is_empty() { name } else { format!("{group}{separator}{name}") };
-        self.report.add_package(Package::new(&name, &version, &url));
+        self.report.add_package(Package::new(&name, &version, &url).built_from(&source));
         if !reference.is_empty() && self.components.len() < ROWS_MAX {
-            self.components.insert(reference, (cleaned(&name).collect(), cleaned(&version).collect()));
+            let [name, version, distribution] = [&name, &version, distribution(&url)].map(|it| cleaned(it).collect());
+            self.components.insert(reference, KnownComponent { name, version, distribution });
         }
     }
 
-    fn add_advisory(&mut self, Advisory { id, aliases, severity, recommendation, state, mut affects }: Advisory) {
+    fn add_advisory(&mut self, advisory: Advisory) {
+        let Advisory { id, aliases, source, ratings, recommendation, state, mut affects } = advisory;
         if ["not_affected", "false_positive", "resolved", "resolved_with_pedigree"].contains(&state.as_str()) {
             return;
         }
@@ -77,15 +91,22 @@ impl Bom<'_> {
             affects.push(String::new());
         }
         let aliases = Vec::from_iter(aliases.into_iter().filter(|alias| *alias != id)).join(", ");
-        // Trivy writes `Upgrade NAME to version VERSION` for each package.
-        let fixes: HashMap<&str, &str> = (recommendation.split("; ").take(AFFECTED_MAX))
-            .filter_map(|part| part.strip_prefix("Upgrade ")?.split_once(" to version "))
-            .collect();
-        for reference in &affects {
-            let known = self.components.get(reference);
-            let (package, version) = known.map_or((reference.as_str(), ""), |(name, version)| (name, version));
-            let fixed = fixes.get(package).copied().unwrap_or(if fixes.is_empty() { &recommendation } else { "" });
-            let severity = severity.unwrap_or(Severity::Unrated);
+        let fixes = fixes(&recommendation);
+        let known = Vec::from_iter(affects.iter().map(|reference| self.components.get(reference)));
+        // Trivy merges the findings in packages of the distribution and of languages, and names the source of only one.
+        let of_distribution = known.iter().flatten().filter(|component| !component.distribution.is_empty()).count();
+        let is_merged = 0 < of_distribution && of_distribution < known.iter().flatten().count();
+        let of_source = ratings.severity(&id, &source);
+        for (reference, component) in affects.iter().zip(known) {
+            let package = component.map_or(reference, |component| &component.name);
+            let version = component.map_or("", |component| &component.version);
+            let fixed =
+                if fixes.is_empty() { &recommendation } else { fixes.get(&**package).map_or("", String::as_str) };
+            let severity = match component {
+                Some(component) if is_merged && component.distribution.is_empty() => ratings.severity(&id, GITHUB),
+                Some(component) if is_merged => ratings.severity(&id, &component.distribution),
+                _ => of_source,
+            };
             self.report.add_finding(Vulnerability { severity, id: &id, aliases: &aliases, package, version, fixed });
         }
     }
@@ -100,10 +121,16 @@ impl Bom<'_> {
 
     fn add_components(&mut self, list: Json<'_>, depth: usize) {
         list.each(|component| {
-            let [inner, fields @ ..] =
-                component.fields(["components", "bom-ref", "type", "group", "name", "version", "purl"]);
+            let [inner, properties, fields @ ..] =
+                component.fields(["components", "properties", "bom-ref", "type", "group", "name", "version", "purl"]);
             let [reference, kind, group, name, version, url] = fields.map(|field| field.text().into_owned());
-            self.add_component(Component { reference, kind, group, name, version, url });
+            let mut component = Component { reference, kind, group, name, version, url, ..Component::default() };
+            each_of_trivy(properties, |name, value| match name {
+                "SrcName" => component.source = value.to_owned(),
+                "Class" => component.is_target = true,
+                _ => {}
+            });
+            self.add_component(component);
             if depth < COMPONENTS_DEPTH {
                 self.add_components(inner, depth + 1);
             } else {
@@ -111,6 +138,51 @@ impl Bom<'_> {
             }
         });
     }
+}
+
+/// The distribution in a package URL; empty for the package of a language.
+fn distribution(url: &str) -> &str {
+    let path = ["pkg:apk/", "pkg:deb/", "pkg:rpm/"].into_iter().find_map(|beginning| url.strip_prefix(beginning));
+    path.and_then(|path| path.split('/').next()).unwrap_or_default()
+}
+
+/// The fixed versions by package. Trivy writes `Upgrade NAME to version VERSION` for each. If an image has several versions of a
+/// package, it does not say which fix is for which.
+fn fixes(recommendation: &str) -> HashMap<&str, String> {
+    let mut fixes = HashMap::<&str, String>::new();
+    let parts = recommendation.split("; ").take(AFFECTED_MAX);
+    for (package, version) in parts.filter_map(|part| part.strip_prefix("Upgrade ")?.split_once(" to version ")) {
+        let versions = fixes.entry(package).or_default();
+        if !versions.is_empty() {
+            versions.push_str(", ");
+        }
+        versions.push_str(version);
+    }
+    fixes
+}
+
+/// Calls `each` with the name and the value of the properties that Trivy has added.
+fn each_of_trivy(properties: Json<'_>, mut each: impl FnMut(&str, &str)) {
+    properties.each(|property| {
+        let [name, value] = property.texts(["name", "value"]);
+        if let Some(name) = name.strip_prefix("aquasecurity:trivy:") {
+            each(name, &value);
+        }
+    });
+}
+
+/// Notes which image a document describes.
+fn note_image(image: Json<'_>, report: &mut Report) {
+    let [url, properties] = image.fields(["purl", "properties"]);
+    report.note_image(&url.text());
+    let mut names = Vec::new();
+    let mut id = String::new();
+    each_of_trivy(properties, |name, value| match name {
+        "RepoDigest" if names.len() < NAMES_MAX => names.push(value.to_owned()),
+        "ImageID" => id = value.to_owned(),
+        _ => {}
+    });
+    report.set_image(&names.join(", "), &id);
 }
 
 fn push(list: &mut Vec<String>, text: &str) {
@@ -121,7 +193,7 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
     let [metadata, components, vulnerabilities] = document.fields(["metadata", "components", "vulnerabilities"]);
     let [timestamp, tools, image] = metadata.fields(["timestamp", "tools", "component"]);
     report.set_time(&timestamp.text());
-    report.note_image(&image.get("purl").text());
+    note_image(image, report);
     // Before version 1.5, the tools are a list.
     for tools in [tools, tools.get("components")] {
         tools.each(|tool| report.set_tool(&tool.get("name").text()));
@@ -129,12 +201,17 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
     let mut bom = Bom { report, components: HashMap::new() };
     bom.add_components(components, 0);
     vulnerabilities.each(|vulnerability| {
-        let [id, references, ratings, recommendation, analysis, affects] =
-            vulnerability.fields(["id", "references", "ratings", "recommendation", "analysis", "affects"]);
-        let [id, recommendation, state] = [id, recommendation, analysis.get("state")].map(|it| it.text().into_owned());
-        let mut advisory = Advisory { id, recommendation, state, ..Advisory::default() };
+        let [id, source, references, ratings, recommendation, analysis, affects] =
+            vulnerability.fields(["id", "source", "references", "ratings", "recommendation", "analysis", "affects"]);
+        let [id, source, recommendation, state] =
+            [id, source.get("name"), recommendation, analysis.get("state")].map(|it| it.text().into_owned());
+        let mut advisory = Advisory { id, source, recommendation, state, ..Advisory::default() };
         references.each(|other| push(&mut advisory.aliases, &other.get("id").text()));
-        ratings.each(|rating| advisory.rate(&rating.get("severity").text()));
+        ratings.each(|rating| {
+            let [source, method, severity] = rating.fields(["source", "method", "severity"]);
+            let [vendor, method, severity] = [source.get("name"), method, severity].map(|it| it.text().into_owned());
+            advisory.ratings.add(Rating { vendor, method, severity });
+        });
         affects.each(|target| push(&mut advisory.affects, &target.get("ref").text()));
         bom.add_advisory(advisory);
     });
@@ -191,6 +268,7 @@ pub(super) fn read_xml(xml: &str, report: &mut Report) {
 struct OpenElements {
     components: Vec<Component>,
     advisory: Advisory,
+    rating: Rating,
 }
 
 impl OpenElements {
@@ -209,7 +287,11 @@ impl OpenElements {
             ([.., "component"], _) => _ = self.components.pop(),
             ([.., "vulnerability", "id"], _) => self.advisory.id = text.to_owned(),
             ([.., "vulnerability", "references", "reference", "id"], _) => push(&mut self.advisory.aliases, text),
-            ([.., "vulnerability", "ratings", "rating", "severity"], _) => self.advisory.rate(text),
+            ([.., "vulnerability", "source", "name"], _) => self.advisory.source = text.to_owned(),
+            ([.., "ratings", "rating", "source", "name"], _) => self.rating.vendor = text.to_owned(),
+            ([.., "ratings", "rating", "method"], _) => self.rating.method = text.to_owned(),
+            ([.., "ratings", "rating", "severity"], _) => self.rating.severity = text.to_owned(),
+            ([.., "ratings", "rating"], _) => self.advisory.ratings.add(std::mem::take(&mut self.rating)),
             ([.., "vulnerability", "recommendation"], _) => self.advisory.recommendation = text.to_owned(),
             ([.., "vulnerability", "analysis", "state"], _) => self.advisory.state = text.to_owned(),
             ([.., "vulnerability", "affects", "target", "ref"], _) => push(&mut self.advisory.affects, text),

@@ -59,5 +59,5 @@ pub(super) fn read_syft(document: Json<'_>, report: &mut Report) {
 fn set_image(image: Json<'_>, report: &mut Report) {
     let [os, architecture, variant] = image.texts(["os", "architecture", "architectureVariant"]);
     report.set_platform(&os, &architecture, &variant);
-    report.set_image(image.get("repoDigests"), &image.get("imageID").text());
+    report.set_image(&image.get("repoDigests").joined(Json::text), &image.get("imageID").text());
 }

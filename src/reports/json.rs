@@ -1,12 +1,14 @@
 //! Picks fields out of JSON without building a tree, which would take twenty times the size of a large report. A field that is
-//! missing or has another type reads as empty.
+//! missing or has another type reads as empty, and so does everything once the [`budget`] is used up.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use serde::Deserializer as _;
-use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
+
+use super::budget;
 
 /// The text of a valid JSON value; empty if there is none.
 #[derive(Debug, Clone, Copy, Default)]
@@ -14,6 +16,9 @@ pub(super) struct Json<'a>(&'a str);
 
 impl<'a> Json<'a> {
     pub(super) fn parse(text: &'a str) -> Option<Self> {
+        if !budget::may_read(text) {
+            return None;
+        }
         serde_json::from_str::<&RawValue>(text).ok().map(|value| Self(value.get()))
     }
 
@@ -35,6 +40,9 @@ impl<'a> Json<'a> {
 
     /// A string, or the digits of a number.
     pub(super) fn text(self) -> Cow<'a, str> {
+        if !budget::may_read(self.0) {
+            return "".into();
+        }
         match self.0.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             Some(inside) if inside.contains('\\') => serde_json::from_str(self.0).map_or(inside.into(), Cow::Owned),
             Some(inside) => inside.into(),
@@ -82,8 +90,10 @@ impl<'a> Json<'a> {
     }
 
     fn visit(self, each: impl FnMut(Self, Self)) {
-        // The text is valid, so this cannot fail.
-        let _ = serde_json::Deserializer::from_str(self.0).deserialize_any(Members(each));
+        if budget::may_read(self.0) {
+            // The text is valid, so this only fails when the budget is used up.
+            let _ = serde_json::Deserializer::from_str(self.0).deserialize_any(Members(each));
+        }
     }
 }
 
@@ -107,6 +117,9 @@ impl<'a, F: FnMut(Json<'a>, Json<'a>)> Visitor<'a> for Members<F> {
     fn visit_seq<A: SeqAccess<'a>>(mut self, mut list: A) -> Result<(), A::Error> {
         while let Some(element) = list.next_element::<&RawValue>()? {
             self.0(Json::default(), Json(element.get()));
+            if budget::is_used_up() {
+                return Err(A::Error::custom("the budget is used up"));
+            }
         }
         Ok(())
     }

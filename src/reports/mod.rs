@@ -3,11 +3,15 @@
 //! A format is recognised by its content, because media types are whatever the pusher has typed. Nothing here knows who wrote a
 //! report, or touches the state. A text that is not understood says nothing, so it never looks like a clean scan.
 
+mod budget;
 mod content;
+#[cfg(test)]
+mod converted;
 mod cyclonedx;
 mod grype;
 mod json;
 mod provenance;
+mod ratings;
 mod sarif;
 mod spdx;
 mod tables;
@@ -18,6 +22,7 @@ mod trivy;
 use std::borrow::Cow;
 
 use crate::signatures::formats::decoded;
+pub(crate) use budget::{Cost, KEPT_PER_BYTE};
 pub(crate) use content::{Build, Report, ReportSummary, SeverityCounts};
 use json::Json;
 pub(crate) use tables::{Question, Severity, Tables};
@@ -25,10 +30,15 @@ pub(crate) use tables::{Question, Severity, Tables};
 /// How many envelopes, statements and predicates a report may be wrapped in.
 const WRAPPERS_MAX: usize = 6;
 
-/// Reads a report. Blocks.
+/// Reads a report, within a [`budget`] in proportion to its size. Blocks.
 pub(crate) fn read(bytes: &[u8]) -> Report {
     let mut report = Report::default();
-    read_text(&text_of(bytes), &mut report, WRAPPERS_MAX);
+    let account = budget::within(bytes.len(), || read_text(&text_of(bytes), &mut report, WRAPPERS_MAX));
+    if account.is_used_up {
+        report = Report::default();
+        report.summary.is_too_costly = true;
+    }
+    report.cost = account.spent;
     report.finished()
 }
 
@@ -52,6 +62,7 @@ fn read_text(text: &str, report: &mut Report, wrappers: usize) {
     let text = text.trim_start_matches(crate::values::text::BOM).trim();
     match Json::parse(text) {
         Some(document) => read_json(document, report, wrappers),
+        None if !budget::may_read(text) => {}
         None if text.starts_with('<') => cyclonedx::read_xml(text, report),
         None => spdx::read_tags(text, report),
     }

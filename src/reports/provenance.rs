@@ -24,11 +24,12 @@ pub(super) fn read(predicate: Json<'_>, report: &mut Report) {
     let [workflow, source, job, config] =
         either(parameters, invocation).fields(["workflow", "source", "entryPoint", "configSource"]);
     let [repository, path] = workflow.texts(["repository", "path"]);
+    let source = source.text();
     let [mut url, mut commit] = git_source(config);
     either(dependencies, materials).each(|dependency| {
         let [other_url, other_commit] = git_source(dependency);
         // Base images are among them, too.
-        let is_source = other_url.starts_with("git+") || (!other_url.is_empty() && other_url == source.text());
+        let is_source = other_url.starts_with("git+") || (!other_url.is_empty() && other_url == source);
         if commit.is_empty() && (is_source || dependency.get("digest").get("gitCommit").is_text()) {
             (url, commit) = (other_url, other_commit);
         }
@@ -41,7 +42,7 @@ pub(super) fn read(predicate: Json<'_>, report: &mut Report) {
     report.summary.format = "SLSA";
     report.set_time(&either(finished, old_finished).text());
     report.summary.build = Build::new(
-        first([&repository, url, &checkout, &source.text()]),
+        first([&repository, url, &checkout, &source]),
         first([&commit, &revision]),
         first([&path, entry_point, &job.text(), &either(new_builder, builder).get("id").text()]),
     );

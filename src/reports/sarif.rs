@@ -7,7 +7,7 @@ use super::tables::{Severity, Vulnerability};
 
 pub(super) fn read(runs: Json<'_>, report: &mut Report) {
     runs.each(|run| {
-        let [tool, results] = run.fields(["tool", "results"]);
+        let [tool, results, properties] = run.fields(["tool", "results", "properties"]);
         let [name, rules] = tool.get("driver").fields(["name", "rules"]);
         let name = name.text().to_lowercase();
         // Grype has a rule for each package and vulnerability. Trivy only has one for each vulnerability.
@@ -18,6 +18,8 @@ pub(super) fn read(runs: Json<'_>, report: &mut Report) {
         };
         report.summary.format = "SARIF";
         report.set_tool(&name);
+        let [names, id] = properties.fields(["repoDigests", "imageID"]);
+        report.set_image(&names.joined(Json::text), &id.text());
         let mut has_others = false;
         entries.each(|entry| has_others |= !add(&entry.get(field).get("text").text(), report));
         // Otherwise, it may only be a search for secrets or for mistakes in configurations.

@@ -6,6 +6,21 @@ use super::tables::Package;
 
 const FORMAT: &str = "SPDX";
 
+/// How Syft's and Trivy's ids begin for what they have examined. They list that as a package, too.
+const EXAMINED: [&str; 4] =
+    ["SPDXRef-DocumentRoot-", "SPDXRef-ContainerImage-", "SPDXRef-OperatingSystem-", "SPDXRef-Application-"];
+
+/// The fields of a package. Those that it lacks are empty.
+#[derive(Default)]
+struct SpdxPackage<'a> {
+    name: &'a str,
+    version: &'a str,
+    id: &'a str,
+    url: &'a str,
+    /// Free text about where it comes from.
+    origin: &'a str,
+}
+
 pub(super) fn read(document: Json<'_>, report: &mut Report) {
     let [creation, packages] = document.fields(["creationInfo", "packages"]);
     let [created, creators] = creation.fields(["created", "creators"]);
@@ -13,12 +28,13 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
     report.set_time(&created.text());
     creators.each(|creator| note_creator(&creator.text(), report));
     packages.each(|package| {
-        let [name, version, id, references] = package.fields(["name", "versionInfo", "SPDXID", "externalRefs"]);
+        let [references, fields @ ..] = package.fields(["externalRefs", "name", "versionInfo", "SPDXID", "sourceInfo"]);
+        let [name, version, id, origin] = &fields.map(Json::text);
         let mut url = None;
         references.each(|reference| {
             url = Some(reference.get("referenceLocator").text()).filter(|it| it.starts_with("pkg:")).or(url.take());
         });
-        add([&name.text(), &version.text(), &id.text(), &url.unwrap_or_default()], report);
+        add(&SpdxPackage { name, version, id, url: &url.unwrap_or_default(), origin }, report);
     });
 }
 
@@ -29,7 +45,7 @@ pub(super) fn read_graph(elements: Json<'_>, report: &mut Report) {
         match &*kind {
             "software_Package" => {
                 report.summary.format = FORMAT;
-                add([&name, &version, "", &url], report);
+                add(&SpdxPackage { name: &name, version: &version, url: &url, ..SpdxPackage::default() }, report);
             }
             "CreationInfo" => report.set_time(&created),
             "Tool" => report.set_tool(&name),
@@ -39,7 +55,8 @@ pub(super) fn read_graph(elements: Json<'_>, report: &mut Report) {
 }
 
 pub(super) fn read_tags(text: &str, report: &mut Report) {
-    let (mut package, mut is_in_text): (Option<[&str; 4]>, bool) = (None, false);
+    let mut package: Option<SpdxPackage<'_>> = None;
+    let mut is_in_text = false;
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         if is_in_text || line.contains("<text>") {
             is_in_text = !line.contains("</text>");
@@ -52,16 +69,21 @@ pub(super) fn read_tags(text: &str, report: &mut Report) {
             _ if report.summary.format != FORMAT => return,
             ("Created", _) => report.set_time(value),
             ("Creator", _) => note_creator(value, report),
-            ("PackageName", _) => package.replace([value, "", "", ""]).into_iter().for_each(|done| add(done, report)),
-            ("PackageVersion", Some([_, version, ..])) => *version = value,
-            ("SPDXID", Some([_, _, id @ "", _])) => *id = value,
-            ("ExternalRef", Some([.., url])) => {
-                *url = value.split(' ').find(|it| it.starts_with("pkg:")).unwrap_or(url)
+            ("PackageName", _) => {
+                if let Some(done) = package.replace(SpdxPackage { name: value, ..SpdxPackage::default() }) {
+                    add(&done, report);
+                }
+            }
+            ("PackageVersion", Some(package)) => package.version = value,
+            ("PackageSourceInfo", Some(package)) => package.origin = value,
+            ("SPDXID", Some(package)) if package.id.is_empty() => package.id = value,
+            ("ExternalRef", Some(package)) => {
+                package.url = value.split(' ').find(|it| it.starts_with("pkg:")).unwrap_or(package.url);
             }
             _ => {}
         }
     }
-    package.into_iter().for_each(|last| add(last, report));
+    package.into_iter().for_each(|last| add(&last, report));
 }
 
 fn note_creator(creator: &str, report: &mut Report) {
@@ -70,9 +92,11 @@ fn note_creator(creator: &str, report: &mut Report) {
     }
 }
 
-fn add([name, version, id, url]: [&str; 4], report: &mut Report) {
-    // What was examined is listed as a package, too.
-    if !report.note_image(url) && !id.starts_with("SPDXRef-DocumentRoot-") {
-        report.add_package(Package::new(name, version, url));
+fn add(package: &SpdxPackage<'_>, report: &mut Report) {
+    if !report.note_image(package.url) && !EXAMINED.iter().any(|beginning| package.id.starts_with(beginning)) {
+        // Trivy writes `built package from: NAME VERSION`.
+        let source = package.origin.strip_prefix("built package from: ").and_then(|rest| rest.split(' ').next());
+        let listed = Package::new(package.name, package.version, package.url);
+        report.add_package(listed.built_from(source.unwrap_or_default()));
     }
 }

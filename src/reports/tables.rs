@@ -5,6 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::budget;
+
 /// The most characters of a cell.
 const CELL_MAX: usize = 300;
 
@@ -74,6 +76,11 @@ impl<'a> Package<'a> {
         let kind = url.strip_prefix("pkg:").and_then(|rest| rest.split('/').next()).unwrap_or_default();
         let source = qualifier(url, "upstream").split(['@', '%']).next().unwrap_or_default();
         Self { name, version, kind, source }
+    }
+
+    /// The same with a source that a report names beside the URL. An empty one, or the package itself, changes nothing.
+    pub(super) fn built_from(self, source: &'a str) -> Self {
+        if source.is_empty() || source == self.name { self } else { Self { source, ..self } }
     }
 }
 
@@ -231,7 +238,7 @@ struct Table<const N: usize> {
 
 impl<const N: usize> Table<N> {
     fn add(&mut self, cells: [&str; N]) -> bool {
-        if self.text.len() > TABLE_MAX || self.added == ROWS_MAX {
+        if self.text.len() > TABLE_MAX || self.added == ROWS_MAX || budget::is_used_up() {
             return false;
         }
         for cell in cells {
@@ -258,7 +265,27 @@ impl<const N: usize> Table<N> {
     }
 }
 
-/// The beginning of a foreign text, on one line.
+/// The beginning of a foreign text, on one line. It is empty once the [`budget`] is used up.
 pub(super) fn cleaned(text: &str) -> impl Iterator<Item = char> {
-    text.trim().chars().take(CELL_MAX).map(|letter| if letter.is_control() { ' ' } else { letter })
+    let beginning = beginning(text);
+    let kept = if budget::may_keep(beginning) { trimmed(beginning) } else { "" };
+    kept.chars().map(|letter| if letter.is_control() { ' ' } else { letter })
+}
+
+/// Whether a text would be an empty cell.
+pub(super) fn is_blank(text: &str) -> bool {
+    let beginning = beginning(text);
+    !budget::may_read(beginning) || trimmed(beginning).is_empty()
+}
+
+/// As much of a text as fits into a cell. One text can be in many rows, so the rest is never looked at.
+fn beginning(text: &str) -> &str {
+    if text.len() <= CELL_MAX {
+        return text;
+    }
+    text.char_indices().nth(CELL_MAX).map_or(text, |(end, _)| &text[..end])
+}
+
+fn trimmed(text: &str) -> &str {
+    text.trim_matches(|letter: char| letter.is_whitespace() || letter.is_control())
 }

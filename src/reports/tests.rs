@@ -136,6 +136,18 @@ fn cyclonedx_says_the_same_as_json_and_as_xml() {
 }
 
 #[test]
+fn a_tool_is_named_without_its_version() {
+    for (creator, tool) in [
+        ("syft-1.44.0", "syft"),
+        ("trivy-dev", "trivy"),
+        ("Dependency-Check v9.0", "dependency-check"),
+        ("dependency-track@4", "dependency-track"),
+    ] {
+        assert_eq!(read(format!("SPDXVersion: SPDX-2.3\nCreator: Tool: {creator}").as_bytes()).summary.tool, tool);
+    }
+}
+
+#[test]
 fn grypes_sarif_and_spdx_3_are_read() {
     let help = "Vulnerability CVE-2026-1\nSeverity: high\nPackage: zlib\nVersion: 1.2\nFix Version: 1.3\nType: apk";
     let driver = json!({"name": "grype", "rules": [{"help": {"text": help}}]});

@@ -11,7 +11,7 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
     report.set_tool("trivy");
     report.set_time(&created.text());
     report.set_platform(&os, &architecture, &variant);
-    report.set_image(metadata.get("RepoDigests"), &metadata.get("ImageID").text());
+    report.set_image(&metadata.get("RepoDigests").joined(Json::text), &metadata.get("ImageID").text());
     results.each(|result| {
         let [class, kind, packages, findings] = result.fields(["Class", "Type", "Packages", "Vulnerabilities"]);
         // Without such a result, Trivy has only looked for secrets or licences, or did not recognise the image.
@@ -19,12 +19,8 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
             report.mark_as_scan();
         }
         report.summary.is_partial |= findings.exists() && !findings.is_list();
-        packages.each(|package| {
-            let [name, version, release, source] = package.texts(["Name", "Version", "Release", "SrcName"]);
-            let version = if release.is_empty() { version } else { format!("{version}-{release}").into() };
-            let source = if source == name { "" } else { &source };
-            report.add_package(Package { name: &name, version: &version, kind: &kind.text(), source });
-        });
+        let kind = kind.text();
+        packages.each(|package| add_package(package, &kind, report));
         findings.each(|finding| {
             let [id, aliases, severity, package, version, fixed] = finding.fields([
                 "VulnerabilityID",
@@ -44,4 +40,19 @@ pub(super) fn read(document: Json<'_>, report: &mut Report) {
             });
         });
     });
+}
+
+/// `kind` is that of its result, for a package without a URL.
+fn add_package(package: Json<'_>, kind: &str, report: &mut Report) {
+    let [identifier, fields @ ..] = package.fields(["Identifier", "Name", "Epoch", "Version", "Release", "SrcName"]);
+    let [name, epoch, mut version, release, source] = fields.map(Json::text);
+    if !release.is_empty() {
+        version = format!("{version}-{release}").into();
+    }
+    if !matches!(&*epoch, "" | "0") {
+        version = format!("{epoch}:{version}").into();
+    }
+    let url = identifier.get("PURL").text();
+    let package = Package::new(&name, &version, &url).built_from(&source);
+    report.add_package(if url.is_empty() { Package { kind, ..package } } else { package });
 }
