@@ -4,11 +4,11 @@ use reqwest::{Method, RequestBuilder};
 
 use super::api::{self, Query};
 use super::image_names::accepted;
+use super::inspect::age;
 use super::output::table;
 use crate::image::ShortDigest;
 use crate::reports::Question;
 use crate::running::{ExposedImage, Exposure};
-use crate::timestamp::ago;
 
 /// How many of the images without a report are named. The JSON output has all.
 const UNKNOWN_MAX: usize = 20;
@@ -46,7 +46,7 @@ fn affected(found: &Exposure) -> Option<String> {
             format!("{} {}", found.package, found.version),
             found.severity.map_or("-".to_owned(), |severity| severity.to_string()),
             if found.fixed.is_empty() { "-".to_owned() } else { found.fixed.clone() },
-            format!("{}, {by}", ago(&found.time)),
+            format!("{}, {by}", age(&found.time, found.is_undated)),
             one.used_by.join(", "),
         ]);
     }

@@ -71,10 +71,10 @@ fn overview(found: &Inspection) -> String {
     ];
     rows.retain(|(_, text)| !text.is_empty());
     let mut previous = "";
-    for Fact { topic, text, time, assurance, .. } in found.facts() {
+    for Fact { topic, text, time, is_undated, assurance, .. } in found.facts() {
         let mark = Some(assurance.word()).filter(|word| !word.is_empty()).map(|word| format!("[{word}] "));
-        let text =
-            Vec::from_iter(Some(text).filter(|text| !text.is_empty()).into_iter().chain(time.as_deref().map(ago)));
+        let time = time.map(|time| age(&time, is_undated));
+        let text = Vec::from_iter(Some(text).filter(|text| !text.is_empty()).into_iter().chain(time));
         rows.push((
             if topic == previous { "" } else { topic },
             format!("{}{}", mark.unwrap_or_default(), text.join(", ")),
@@ -90,11 +90,17 @@ fn attachments(found: &Inspection) -> Option<String> {
         let place = if one.repository == found.repository { String::new() } else { format!("{}@", one.repository) };
         let author = one.objection.as_ref().map_or_else(|| one.author(), |reason| format!("does not count: {reason}"));
         let manifest = format!("{place}{}", ShortDigest::text_of(&one.manifest));
-        table.add_row([&one.title, &one.about, &ago(&one.time), &ByteSize(one.bytes).to_string(), &manifest, &author]);
+        let made = age(&one.time, one.is_undated);
+        table.add_row([&one.title, &one.about, &made, &ByteSize(one.bytes).to_string(), &manifest, &author]);
     }
     let older =
         (found.older_attachments > 0).then(|| format!("\n … and {}", counted(found.older_attachments, "older one")));
     (!table.is_empty()).then(|| format!("{}{}", table.trim_fmt(), older.unwrap_or_default()))
+}
+
+/// How old a report is, or when it was attached if it does not say.
+pub(super) fn age(time: &str, is_undated: bool) -> String {
+    if is_undated { format!("attached {}", ago(time)) } else { ago(time) }
 }
 
 fn report(is_verified: bool) -> &'static str {
@@ -129,6 +135,9 @@ fn packages(found: &Inspection) -> String {
     }
     match table.is_empty() {
         false => table.trim_fmt(),
+        true if found.packages_gap.is_some() => {
+            "The packages are unknown, because not all reports were read.".to_owned()
+        }
         true if found.attachments.iter().any(|one| one.packages.is_some()) => {
             "No report lists such a package.".to_owned()
         }

@@ -23,7 +23,7 @@ pub(crate) struct About {
 impl Examiner {
     /// Whether there is still time to read something.
     pub(crate) fn has_time(&self) -> bool {
-        tokio::time::Instant::now() < self.deadline
+        tokio::time::Instant::now() < self.waiter.deadline
     }
 
     /// What the image with the newest tag says; `None` if there are only attachments, or no tags.
@@ -33,18 +33,18 @@ impl Examiner {
     pub(crate) fn about_repository(&self, repository: &Repository) -> Result<Option<About>, StorageError> {
         let size = self.registry().repository_size(repository.name())?.unwrap_or_default();
         let key = (repository.name().clone(), size.bytes, size.pushed_ms);
-        let tag =
-            self.shared.newest_tags.get(&key, || newest_tag(repository).map(|tag| (tag, key.0.as_str().len())))?;
-        let Some(tag) = &*tag else { return Ok(None) };
-        let record = match repository.tag(tag)? {
-            Some(record) => Some(record),
-            // Deleting a tag changes neither the size nor the time.
-            None => {
-                let other = newest_tag(repository)?;
-                self.shared.newest_tags.put(key, other.clone(), 0);
-                other.map(|tag| repository.tag(&tag)).transpose()?.flatten()
-            }
+        let known = self.shared.newest_tags.known(&key);
+        let mut record = match known.as_deref() {
+            Some(None) => return Ok(None),
+            Some(Some(tag)) => repository.tag(tag)?,
+            None => None,
         };
+        // A known tag may be gone: deleting it changes neither the size nor the time.
+        if record.is_none() {
+            let tag = newest_tag(repository)?;
+            self.shared.newest_tags.put(key, tag.clone(), repository.name().as_str().len());
+            record = tag.map(|tag| repository.tag(&tag)).transpose()?.flatten();
+        }
         Ok(record.map(|record| self.about(repository.name(), &record.digest)))
     }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::attachments::{Attachments, PlacedFile};
+use super::gaps::ReportList;
 use super::search::Wanted;
 use super::summary::platform_name;
 use super::{Examiner, Unread};
@@ -62,6 +63,9 @@ pub(crate) struct ReportMatch {
     pub(crate) fixed: String,
     /// When the report was made, in RFC 3339 format.
     pub(crate) time: String,
+    /// Whether the report does not say when it was made. Then `time` is when it was attached.
+    #[serde(default)]
+    pub(crate) is_undated: bool,
     /// The signers who vouch for the report. If there are none, it is only a claim.
     pub(crate) signers: Vec<String>,
 }
@@ -76,6 +80,8 @@ pub(crate) struct ImageAnswer {
     pub(crate) is_unverified: bool,
     /// When the platform that has waited longest got its last report, in milliseconds since the Unix epoch.
     pub(crate) reported_ms: Option<u64>,
+    /// Whether the report of some platform does not say when it was made.
+    pub(crate) is_undated: bool,
 }
 
 impl Examiner {
@@ -95,7 +101,9 @@ impl Examiner {
             used.clone_from(&found.platforms);
         }
         let is_package = matches!(question, Question::Package(..));
-        let mut answer = ImageAnswer { unknown: found.unread.clone(), ..ImageAnswer::default() };
+        let list = if is_package { ReportList::Packages } else { ReportList::Findings };
+        let gap = found.gap(list, &Vec::from_iter(used.iter().map(|(part, _)| *part)));
+        let mut answer = ImageAnswer { unknown: gap, ..ImageAnswer::default() };
         // A package with a finding is in the image, even if no report lists all packages.
         let is_current = |one: &&PlacedFile| one.has_current_findings || (is_package && one.has_current_packages);
         let reports = found.all.iter().filter(is_current);
@@ -107,18 +115,20 @@ impl Examiner {
             }
         }
         // An image of another registry may be an index with all platforms.
-        if !is_here {
+        if !is_here && machines.is_empty() {
+            answer.unknown.get_or_insert_with(|| "the platforms of the machines are not known".to_owned());
+        } else if !is_here {
             used = machines.iter().map(|machine| (image, Some(machine.clone()))).collect();
         }
         for (part, platform) in &used {
             let fits = |one: &&PlacedFile| {
                 let stated = one.file.report.as_ref().and_then(|report| report.platform.as_ref());
                 let is_for = stated.zip(platform.as_ref()).map_or(machines.len() == 1, |(it, own)| it.resembles(own));
-                let is_list = if is_package { one.has_current_packages } else { one.has_current_findings };
-                is_list && one.covers(part) && (is_here || is_for)
+                one.is_current(list) && one.covers(part) && (is_here || is_for)
             };
-            // The verified ones come first.
-            let Some(best) = found.all.iter().find(fits) else {
+            // Among equals, the first is the newest.
+            let best = found.all.iter().filter(fits).min_by_key(|one| (!one.file.is_verified(), one.file.is_undated()));
+            let Some(best) = best else {
                 let what = if is_package { "no list of packages" } else { "no scan" };
                 let name = platform_name(platform.as_ref())
                     .filter(|_| found.platforms.len() > 1 || !found.all.is_empty() && !is_here);
@@ -126,7 +136,11 @@ impl Examiner {
                 continue;
             };
             answer.is_unverified |= !best.file.is_verified();
-            answer.reported_ms = answer.reported_ms.into_iter().chain([best.file.time_ms()]).min();
+            if best.file.is_undated() {
+                answer.is_undated = true;
+            } else {
+                answer.reported_ms = answer.reported_ms.into_iter().chain([best.file.time_ms()]).min();
+            }
         }
         answer
     }
@@ -207,10 +221,15 @@ impl ImageAnswer {
         for (package, version, severity, fixed) in
             findings.chain(rows.packages().map(|it| (it.name, it.version, None, "")))
         {
-            if !self.matches.iter().any(|known| known.package == package && known.version == version) {
+            // Another tool may rate it worse.
+            let is_known = |known: &ReportMatch| {
+                known.package == package && known.version == version && known.severity <= severity
+            };
+            if !self.matches.iter().any(is_known) {
                 let [package, version, fixed] = [package, version, fixed].map(str::to_owned);
                 let (time, signers) = (rfc3339(file.time_ms()), file.signers.clone());
-                self.matches.push(ReportMatch { package, version, severity, fixed, time, signers });
+                let is_undated = file.is_undated();
+                self.matches.push(ReportMatch { package, version, severity, fixed, time, is_undated, signers });
             }
         }
     }

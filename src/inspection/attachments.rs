@@ -1,8 +1,7 @@
 //! The attachments of a whole image: which platforms each describes, and which reports count.
 
 use std::cmp::Reverse;
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
@@ -142,26 +141,30 @@ fn place(mut file: AttachedFile, platforms: &[(Digest, Option<Platform>)]) -> Pl
 
 /// Marks the newest report of each tool, signer and type for each platform: a search for secrets looks like a clean scan, but
 /// has a type of its own. An unverified one is also replaced by a newer verified one, but never the other way round.
-/// `newest_first` is sorted by time.
+/// A report without a time only replaces others without one. `newest_first` is sorted by time.
 fn mark_current(newest_first: &mut [PlacedFile], has: impl Fn(&ReportSummary) -> bool, mark: impl Fn(&mut PlacedFile)) {
-    let (mut newest, mut verified) = (HashMap::new(), HashSet::new());
+    let mut current = HashMap::<(Vec<Digest>, String), Vec<AttachedFile>>::new();
     for one in newest_first.iter_mut().filter(|one| one.file.objection.is_none()) {
-        let Some(report) = one.file.report.clone().filter(|report| has(report)) else { continue };
-        let (file, examined) = (&one.file, (one.platforms.clone(), report.tool.clone()));
-        let kind = if file.kind().is_empty() { &file.label.media_type } else { file.kind() };
-        let is_first = match newest.entry((examined.clone(), file.signers.clone(), kind.to_owned())) {
-            // BuildKit writes an SBOM for each stage of a build, all in one manifest.
-            Entry::Occupied(newer) => file.statement.is_none() && *newer.get() == file.manifest,
-            Entry::Vacant(free) => {
-                free.insert(file.manifest);
-                true
-            }
-        };
-        if is_first && (file.is_verified() || !verified.contains(&examined)) {
-            verified.extend(file.is_verified().then_some(examined));
+        let Some(report) = one.file.report.as_ref().filter(|report| has(report)) else { continue };
+        let of_same_tool = current.entry((one.platforms.clone(), report.tool.clone())).or_default();
+        if !of_same_tool.iter().any(|newer| replaces(newer, &one.file)) {
+            of_same_tool.push(one.file.clone());
             mark(one);
         }
     }
+}
+
+/// Whether a report replaces an earlier one by the same tool, for the same platforms.
+fn replaces(newer: &AttachedFile, older: &AttachedFile) -> bool {
+    if newer.is_undated() && !older.is_undated() {
+        return false;
+    }
+    if newer.is_verified() && !older.is_verified() {
+        return true;
+    }
+    // BuildKit writes an SBOM for each stage of a build, all in one manifest.
+    let is_sibling = older.statement.is_none() && newer.manifest == older.manifest;
+    newer.signers == older.signers && newer.kind_or_media_type() == older.kind_or_media_type() && !is_sibling
 }
 
 impl PlacedFile {

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use super::Examiner;
 use super::answers::{ListedFinding, ListedPackage, WantedRows};
 use super::attachments::{Attachments, PlacedFile};
+use super::gaps::ReportList;
 use super::search::{AttachedFile, Wanted};
 use super::summary::{ImageSummary, platform_name};
 use crate::documents::demand::{APPROVAL, short_type};
@@ -58,8 +59,14 @@ pub(crate) struct Inspection {
     pub(crate) older_attachments: u64,
     /// Why some attachments may be missing; null if all were read.
     pub(crate) unread: Option<String>,
-    /// The platforms for which there is no complete scan. An image without a platform is called `this image`.
+    /// The platforms for which there is no complete scan, or a scan that could not be read. An image without a platform is called `this image`.
     pub(crate) unscanned: Vec<String>,
+    /// Why there may be findings that no current scan lists; null if all scans were read.
+    #[serde(default)]
+    pub(crate) findings_gap: Option<String>,
+    /// Why there may be packages that no current report lists; null if all lists of packages were read.
+    #[serde(default)]
+    pub(crate) packages_gap: Option<String>,
     /// Only if asked for: the findings of the current scans. The verified ones come first, and then the worst.
     pub(crate) findings: Vec<ListedFinding>,
     /// Only if asked for: the packages in the current reports.
@@ -101,6 +108,9 @@ pub(crate) struct Attachment {
     pub(crate) statement_type: String,
     /// When it was made, or else pushed, in RFC 3339 format.
     pub(crate) time: String,
+    /// Whether it is a scan or an SBOM that does not say when it was made. Then `time` is when it was attached.
+    #[serde(default)]
+    pub(crate) is_undated: bool,
     /// The signers of this registry who have signed it, or a manifest that contains it. If there are none, it is only a claim.
     pub(crate) signers: Vec<String>,
     /// Whether it has a signature of its own, by anybody.
@@ -153,7 +163,9 @@ impl Examiner {
             (tag.map(|tag| repository.tag(tag)).transpose()?.flatten(), repository.manifest(&digest)?);
         let (about, summary) = (self.about(name, &digest), ImageSummary::of(repository, &digest)?);
         let has_scan = |part: &Digest| found.all.iter().any(|one| one.has_current_findings && one.covers(part));
-        let unscanned = found.platforms.iter().filter(|(part, _)| !has_scan(part));
+        let has_gap = |part: &Digest| found.gap(ReportList::Findings, &[*part]).is_some();
+        let unscanned = found.platforms.iter().filter(|(part, _)| !has_scan(part) || has_gap(part));
+        let parts = Vec::from_iter(found.platforms.iter().map(|(part, _)| *part));
         // Names may be e-mail addresses.
         let is_anonymous = self.view.as_ref().is_some_and(|view| view.client().is_anonymous());
         let mut builds = Vec::from_iter(self.outlines(name, &digest).iter().filter_map(|it| it.build.clone()));
@@ -176,6 +188,8 @@ impl Examiner {
             attachments: found.all.iter().map(|one| Attachment::of(one, &found, digest)).collect(),
             older_attachments: found.older,
             unscanned: unscanned.map(|(_, it)| platform_name(it.as_ref()).unwrap_or("this image".to_owned())).collect(),
+            findings_gap: found.gap(ReportList::Findings, &parts),
+            packages_gap: found.gap(ReportList::Packages, &parts),
             unread: found.unread,
             findings,
             packages,
@@ -211,6 +225,7 @@ impl Attachment {
                 String::new()
             },
             time: rfc3339(file.time_ms()),
+            is_undated: file.is_undated(),
             signers: file.signers.clone(),
             is_signed: file.layer.as_ref().and_then(Layer::of).is_some(),
             identity: certificate.map(|certificate| certificate.identity.clone()),
@@ -243,9 +258,7 @@ fn named(file: &AttachedFile) -> (AttachmentRole, String) {
         kind if kind == "vuln" || report.format == "Trivy" => {
             (AttachmentRole::Scan, "Scan without a readable result".to_owned())
         }
-        "" if report.format.is_empty()
-            && [file.label.media_type.as_str(), name.unwrap_or_default()].into_iter().any(names_scan) =>
-        {
+        _ if report.format.is_empty() && file.is_labelled_as(ReportList::Findings) => {
             (AttachmentRole::Scan, "Scan without a readable result".to_owned())
         }
         "" => {
@@ -255,10 +268,4 @@ fn named(file: &AttachedFile) -> (AttachmentRole, String) {
         }
         kind => (AttachmentRole::Other, format!("Attestation ({kind})")),
     }
-}
-
-/// Whether a type or the name of a file suggests a scan.
-fn names_scan(label: &str) -> bool {
-    let is_hint = |word: &str| matches!(word, "trivy" | "grype" | "scan") || word.starts_with("vuln");
-    label.to_lowercase().split(|letter: char| !letter.is_ascii_alphabetic()).any(is_hint)
 }

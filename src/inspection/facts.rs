@@ -40,6 +40,8 @@ pub(crate) struct Fact {
     pub(crate) brief: String,
     /// The time that follows the text, in RFC 3339 format.
     pub(crate) time: Option<String>,
+    /// Whether that is only when a report was attached, which may be long after it was made.
+    pub(crate) is_undated: bool,
     pub(crate) assurance: Assurance,
     /// Whether it is bad news.
     pub(crate) is_alarming: bool,
@@ -47,7 +49,15 @@ pub(crate) struct Fact {
 
 impl Fact {
     fn new(topic: &'static str, text: impl Into<String>, brief: impl Into<String>, assurance: Assurance) -> Self {
-        Self { topic, text: text.into(), brief: brief.into(), time: None, assurance, is_alarming: false }
+        Self {
+            topic,
+            text: text.into(),
+            brief: brief.into(),
+            time: None,
+            is_undated: false,
+            assurance,
+            is_alarming: false,
+        }
     }
 
     fn at(self, time: &str) -> Self {
@@ -90,7 +100,12 @@ impl Inspection {
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = [self.signed(), self.built(), self.scanned(), self.listed()].concat();
         // Charts and models rarely have any of these, and nobody misses them.
-        facts.retain(|fact| self.kind == "image" || fact.assurance != Assurance::Missing || fact.topic == "Signed");
+        facts.retain(|fact| {
+            self.kind == "image"
+                || fact.assurance != Assurance::Missing
+                || fact.topic == "Signed"
+                || (fact.topic == "Scanned" && self.findings_gap.is_some())
+        });
         facts.push(match &self.blocked {
             Some(reason) => {
                 Fact { is_alarming: true, ..Fact::new("Blocked", format!("yes: {reason}"), "", Assurance::Known) }
@@ -221,7 +236,8 @@ impl Inspection {
                 if counts.each().count() > 2 { format!("{} and more", worst.join(", ")) } else { result.clone() };
             let text = format!("{result}{} ({})", one.suffix(), one.origin());
             let fact = Fact::new("Scanned", text, format!("{brief}{}", one.suffix()), one.assurance());
-            facts.push(Fact { is_alarming: counts.critical + counts.high > 0, ..fact.at(&one.time) });
+            let is_alarming = counts.critical + counts.high > 0;
+            facts.push(Fact { is_alarming, is_undated: one.is_undated, ..fact.at(&one.time) });
         }
         let mut unreadable = self
             .attachments
@@ -233,20 +249,21 @@ impl Inspection {
             rivals.all(|fact| fact.time.as_ref() < Some(&one.time))
         };
         let has_scans = !facts.is_empty();
-        if let Some(one) = unreadable.find(is_newer) {
+        // A node of an earlier release only sends the second.
+        let gap = self.findings_gap.as_ref().or(self.unread.as_ref());
+        if gap.is_none()
+            && let Some(one) = unreadable.find(is_newer)
+        {
             let reason = one.objection.as_deref().unwrap_or("it has no result that can be read");
             let text = format!("unknown: the last scan does not count, because {reason}");
             facts.push(Fact::new("Scanned", text, "last scan unusable", Assurance::Missing));
         }
-        if facts.is_empty() {
-            facts.push(self.lack("Scanned", "unknown: no scan is attached", ["not scanned", "scan unknown"]));
-        } else if let Some(reason) = &self.unread {
-            facts.push(Fact::new(
-                "Scanned",
-                format!("there may be more: {reason}"),
-                "scans incomplete",
-                Assurance::Missing,
-            ));
+        if let Some(reason) = gap {
+            let (text, brief) =
+                if has_scans { ("there may be more", "scans incomplete") } else { ("unknown", "scan unknown") };
+            facts.push(Fact::new("Scanned", format!("{text}: {reason}"), brief, Assurance::Missing));
+        } else if facts.is_empty() {
+            facts.push(Fact::new("Scanned", "unknown: no scan is attached", "not scanned", Assurance::Missing));
         } else if has_scans && !self.unscanned.is_empty() {
             let names = self.unscanned.join(", ");
             facts.push(Fact::new(
@@ -276,7 +293,10 @@ impl Inspection {
             );
             facts.push(Fact::new("SBOM", text, "", one.assurance()));
         }
-        if facts.is_empty() {
+        if let Some(reason) = &self.packages_gap {
+            let text = if facts.is_empty() { "unknown" } else { "there may be more" };
+            facts.push(Fact::new("SBOM", format!("{text}: {reason}"), "", Assurance::Missing));
+        } else if facts.is_empty() {
             facts.push(self.lack("SBOM", "none", ["", ""]));
         }
         facts

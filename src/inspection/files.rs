@@ -1,6 +1,8 @@
 //! Reads manifests and reports, within the memory and the time of a request.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft::RepositoryName;
@@ -25,15 +27,27 @@ const ANSWERS_MAX: usize = 100;
 
 impl Files for Examiner {
     fn read(&self, digest: &Digest, size: u64, factor: usize) -> Result<(Bytes, Share), String> {
-        let read = async {
-            let memory = self.shared.memory.wait(usize::try_from(size).unwrap_or(usize::MAX).saturating_mul(factor));
-            let memory = memory.await?;
-            Ok((self.shared.oci.read_file(digest, size).await?, memory))
-        };
+        let deadline = self.waiter.deadline;
         // A timeout polls once, which would begin every read.
-        let read = (Instant::now() < self.deadline)
-            .then(|| self.runtime.block_on(async { timeout_at(self.deadline, read).await }));
-        read.and_then(Result::ok).ok_or_else(|| Unread::late().0)?.map_err(|error: HttpError| error.message())
+        if Instant::now() >= deadline {
+            return Err(Unread::late().0);
+        }
+        let read = async {
+            let bytes = usize::try_from(size).unwrap_or(usize::MAX).saturating_mul(factor);
+            let mut waiting = pin!(self.shared.memory.wait(bytes));
+            let memory = match futures::poll!(&mut waiting) {
+                std::task::Poll::Ready(memory) => memory,
+                std::task::Poll::Pending if self.waiter.step_aside().is_zero() => return Err(Unread::late().0),
+                std::task::Poll::Pending => waiting.await,
+            };
+            let memory = memory.map_err(|error| error.message())?;
+            Ok((self.shared.oci.read_file(digest, size).await.map_err(|error| error.message())?, memory))
+        };
+        self.runtime.block_on(async { timeout_at(deadline, read).await }).map_err(|_| Unread::late().0)?
+    }
+
+    fn begin_waiting(&self) -> Option<Duration> {
+        Some(self.waiter.step_aside())
     }
 }
 
@@ -93,7 +107,7 @@ impl Examiner {
     ) -> Result<Arc<ReportSummary>, Unread> {
         self.size(repository, &layer.digest)?;
         let key = key_of(layer);
-        self.shared.summaries.get(&key, || {
+        self.shared.summaries.get(&key, &self.waiter, || {
             let Report { summary, tables, .. } = self.report(repository, key)?;
             let build = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
             let named = build + size_of_val(summary.image.as_slice());
@@ -106,7 +120,7 @@ impl Examiner {
     /// The tables of a layer whose [summary](Examiner::summary) has been read.
     pub(super) fn tables(&self, repository: &RepositoryName, layer: &Descriptor) -> Result<Arc<Tables>, Unread> {
         let key = key_of(layer);
-        self.shared.tables.get(&key, || Ok(with_size(self.report(repository, key)?.tables)))
+        self.shared.tables.get(&key, &self.waiter, || Ok(with_size(self.report(repository, key)?.tables)))
     }
 
     /// Those of their rows that answer a question.
@@ -117,7 +131,7 @@ impl Examiner {
         question: &Question,
     ) -> Result<Arc<Tables>, Unread> {
         let answer = || Ok(with_size(self.tables(repository, layer)?.answer(question, ANSWERS_MAX)));
-        self.shared.answers.get(&(key_of(layer), question.clone()), answer)
+        self.shared.answers.get(&(key_of(layer), question.clone()), &self.waiter, answer)
     }
 
     /// The predicate of the statement in a blob, which may be in an envelope or a bundle.

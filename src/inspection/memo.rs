@@ -2,9 +2,13 @@
 
 use std::hash::Hash;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quick_cache::Weighter;
-use quick_cache::sync::Cache;
+use quick_cache::sync::{Cache, GuardResult};
+
+use super::Unread;
+use super::waiting::Waiter;
 
 /// The memory of an entry without its texts, in bytes.
 const ENTRY_BYTES: u64 = 400;
@@ -26,10 +30,34 @@ impl<K: Eq + Hash + Clone, V> Memo<K, V> {
         Self(Cache::with_weighter(16, max_bytes, ByBytes))
     }
 
-    /// The value for a key. `make` returns it with the size of its texts in bytes, while others wait for the same key. Errors are
-    /// not remembered.
-    pub(super) fn get<E>(&self, key: &K, make: impl FnOnce() -> Result<(V, usize), E>) -> Result<Arc<V>, E> {
-        Ok(self.0.get_or_insert_with(key, || make().map(|(value, bytes)| (Arc::new(value), bytes)))?.0)
+    /// The value for a key. `make` returns it with the size of its texts in bytes. Others wait for the same key, each for as long
+    /// as its `waiter` may. Errors are not remembered.
+    pub(super) fn get<E: From<Unread>>(
+        &self,
+        key: &K,
+        waiter: &Waiter,
+        make: impl FnOnce() -> Result<(V, usize), E>,
+    ) -> Result<Arc<V>, E> {
+        let found = match self.0.get_value_or_guard(key, Some(Duration::ZERO)) {
+            GuardResult::Timeout => self.0.get_value_or_guard(key, Some(waiter.step_aside())),
+            found => found,
+        };
+        match found {
+            GuardResult::Value((value, _)) => Ok(value),
+            GuardResult::Guard(guard) => {
+                let (value, bytes) = make()?;
+                let value = Arc::new(value);
+                // This fails if `put` has stored a value in the meantime.
+                let _ = guard.insert((value.clone(), bytes));
+                Ok(value)
+            }
+            GuardResult::Timeout => Err(Unread::late().into()),
+        }
+    }
+
+    /// The value for a key, if it is remembered.
+    pub(super) fn known(&self, key: &K) -> Option<Arc<V>> {
+        self.0.get(key).map(|(value, _)| value)
     }
 
     pub(super) fn put(&self, key: K, value: V, bytes: usize) {

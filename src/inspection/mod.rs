@@ -10,27 +10,33 @@ mod attachments;
 mod description;
 mod facts;
 mod files;
+mod gaps;
 mod memo;
 mod old_scans;
 mod outline;
 mod search;
+mod series;
 mod summary;
+mod waiting;
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::{Consensus, Registry, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::documents::access::Permission;
 use crate::documents::signer::Signer;
-use crate::http::error::{HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_in_turn};
 use crate::http::memory::Budget;
 use crate::http::view::View;
 use crate::oci::Oci;
 use crate::reports::{Question, ReportSummary, Tables};
+use crate::shares;
 use crate::signatures::VerifiedStatements;
 use crate::signatures::formats::Format;
 use crate::upkeep::Upkeep;
@@ -41,8 +47,10 @@ pub(crate) use facts::{Assurance, Fact};
 use memo::Memo;
 pub(crate) use old_scans::OldScans;
 use outline::Outline;
+use search::OlderFiles;
 pub(crate) use search::Wanted;
 pub(crate) use summary::{ImageSummary, platform_name};
+use waiting::{WAITING_MAX, Waiter};
 
 /// The most memory for reading and parsing, in bytes. It is not that of the webhooks, so that no page can delay a review.
 const READING_MAX: usize = 128 << 20;
@@ -60,6 +68,20 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(12);
 /// How much longer it may take for what is in memory.
 const EXTRA_TIME: Duration = Duration::from_secs(2);
 
+/// How long a request may read files.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Patience {
+    pub(crate) all: Duration,
+    /// For older reports that have never been read. It is shorter, so that those of one image leave time for the newest of others.
+    pub(crate) older: Duration,
+}
+
+impl From<Duration> for Patience {
+    fn from(all: Duration) -> Self {
+        Self { all, older: all / 2 }
+    }
+}
+
 /// A blob, and how it is signed.
 type ReportKey = (Digest, Option<Format>);
 
@@ -72,7 +94,11 @@ struct InspectorInner {
     oci: Arc<Oci>,
     upkeep: Upkeep,
     memory: Budget,
+    /// One permit for each request that may wait for another.
+    waiting: Arc<Semaphore>,
     verified: VerifiedStatements,
+    older_files: OlderFiles,
+    hasher: RandomState,
     summaries: Memo<ReportKey, ReportSummary>,
     tables: Memo<ReportKey, Tables>,
     /// These stay when the tables of all images that run do not fit into memory.
@@ -89,6 +115,9 @@ impl Inspector {
             oci,
             upkeep,
             memory: Budget::new(READING_MAX),
+            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            older_files: OlderFiles::default(),
+            hasher: RandomState::new(),
             verified: VerifiedStatements::up_to(VERIFIED_MAX),
             summaries: Memo::new(OTHERS_MAX),
             tables: Memo::new(TABLES_MAX),
@@ -106,24 +135,32 @@ impl Inspector {
     pub(crate) async fn examine<T: Send + 'static>(
         &self,
         view: &View,
-        patience: Duration,
+        patience: impl Into<Patience>,
         work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        self.examine_for(Some(view.clone()), patience, work).await
+        self.examine_for(Some(view.clone()), patience.into(), work).await
     }
 
     async fn examine_for<T: Send + 'static>(
         &self,
         view: Option<View>,
-        patience: Duration,
+        patience: Patience,
         work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
         let (shared, runtime) = (self.0.clone(), Handle::current());
-        blocking_http(move || {
+        let turn = shares::turn().await?;
+        let examined = blocking_in_turn(None, move || {
             let signers = shared.upkeep.documents().signers(shared.consensus.registry())?;
-            work(&Examiner { shared, view, signers, runtime, deadline: Instant::now() + patience })
-        })
-        .await
+            let signers_hash =
+                shared.hasher.hash_one(Vec::from_iter(signers.iter().map(|it| (&it.name, it.fingerprint()))));
+            let began = Instant::now();
+            let waiter = Waiter::new(turn, shared.waiting.clone(), began + patience.all);
+            let older_deadline = began + patience.older;
+            let examiner = Examiner { shared, view, signers, signers_hash, runtime, waiter, older_deadline };
+            // The turn ends when the result has been taken, so that results cannot pile up.
+            Ok::<_, HttpError>((work(&examiner)?, examiner.waiter))
+        });
+        Ok(examined.await?.0)
     }
 }
 
@@ -133,9 +170,12 @@ pub(crate) struct Examiner {
     /// `None` for the node's own tasks.
     view: Option<View>,
     signers: Vec<Arc<Signer>>,
+    /// Changes with the names and the credentials of the signers.
+    signers_hash: u64,
     runtime: Handle,
-    /// No file is read after this.
-    deadline: Instant,
+    waiter: Waiter,
+    /// No older report is read for the first time after this.
+    older_deadline: Instant,
 }
 
 impl Examiner {
@@ -148,7 +188,14 @@ impl Examiner {
     }
 
     fn check_time(&self) -> Result<(), Unread> {
-        if Instant::now() < self.deadline + EXTRA_TIME { Ok(()) } else { Err(Unread::late()) }
+        if Instant::now() < self.waiter.deadline + EXTRA_TIME { Ok(()) } else { Err(Unread::late()) }
+    }
+
+    fn check_time_for_older(&self) -> Result<(), Unread> {
+        if Instant::now() < self.older_deadline {
+            return Ok(());
+        }
+        Err(Unread("there was not enough time for its older reports; ask again".to_owned()))
     }
 }
 

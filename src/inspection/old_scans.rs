@@ -10,6 +10,7 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::search::{AttachedFile, Search, SearchResult, Wanted};
+use super::series::Series;
 use super::{Examiner, Inspector};
 use crate::documents::demand::short_type;
 use crate::documents::retention::RetentionRules;
@@ -62,7 +63,7 @@ impl Inspector {
         if !rules.limits_scans() {
             return Ok(OldScans::default());
         }
-        self.examine_for(None, PATIENCE, move |examiner| Ok(examiner.old_scans(&rules)?)).await
+        self.examine_for(None, PATIENCE.into(), move |examiner| Ok(examiner.old_scans(&rules)?)).await
     }
 
     /// Deletes the scans that the rules in force do not keep, unless these change in the meantime. Returns how many.
@@ -126,8 +127,7 @@ impl Examiner {
         }
     }
 
-    /// A scan only competes with those of the same signers, tool and platform. So nobody can get a verified scan deleted by
-    /// attaching others, and a policy keeps the one that it depends on.
+    /// A scan only competes with those of its [`Series`].
     fn add_old_scans(
         &self,
         repository: &RepositoryName,
@@ -141,12 +141,7 @@ impl Examiner {
         result.files.sort_by_key(|file| Reverse((file.time_ms(), file.arrived_ms)));
         let (mut counts, mut unneeded) = (HashMap::new(), HashMap::<Digest, usize>::new());
         for file in result.files.iter().filter(|file| is_scan(file)) {
-            let report = file.report.as_deref().cloned().unwrap_or_default();
-            let identity = file.statement.as_ref().and_then(|it| Some(it.certificate.as_ref()?.issuer.clone()));
-            let platform = report.platform.map(|platform| platform.to_string());
-            let contents = (report.format, report.findings.is_some(), report.packages.is_some(), report.is_partial);
-            let author = (&file.signers, file.statement.is_some(), identity);
-            let count = counts.entry((author, file.kind(), report.tool, platform, contents)).or_insert(0);
+            let count = counts.entry(Series::of(file)).or_insert(0);
             *count += 1;
             *unneeded.entry(file.manifest).or_default() += usize::from(*count > kept);
         }

@@ -56,7 +56,7 @@ impl Examiner {
     /// `None` if the repository does not have the manifest.
     pub(super) fn outline(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Arc<Outline>>, Unread> {
         let mut partial = None;
-        let read = self.shared.outlines.get(&(repository.clone(), *digest), || {
+        let read = self.shared.outlines.get(&(repository.clone(), *digest), &self.waiter, || {
             let Some(manifest) = self.manifest(repository, digest).map_err(Some)? else { return Err(None) };
             let json = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
             let config = manifest.config.as_ref().map_or(Ok(None), |config| {

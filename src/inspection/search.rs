@@ -1,7 +1,10 @@
 //! Finds what is attached to one manifest, and who vouches for it.
 //!
-//! Anybody who may push can attach anything, under any label and in any order. So only verified statements end the search for
-//! more of their kind, and only for those that arrived before they were signed: an old scan that is pushed again hides nothing.
+//! Anybody who may push can attach anything, under any label and in any order. So only verified statements postpone others of
+//! their kind, and only those that arrived before they were signed: an old scan that is pushed again delays nothing. What is
+//! postponed is left to [`older`].
+
+mod older;
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -17,17 +20,22 @@ use crate::reports::ReportSummary;
 use crate::signatures::formats::{Layer, SIZE_MAX, hint, is_signed_type};
 use crate::signatures::search::SignatureSearch;
 use crate::signatures::{Statement, Unusable};
+pub(super) use older::OlderFiles;
+use older::{Newest, Postponed};
 
-/// How many verified statements of one kind are read for each platform.
+/// How many verified statements of one kind are read first, for each platform.
 const VERIFIED_EACH: usize = 4;
 
-/// How many unverified attachments of one manifest are read: of one kind, and in all.
+/// How many unverified attachments of one manifest are read first: of one kind, and in all.
 const UNVERIFIED_EACH: usize = 8;
 const UNVERIFIED_MAX: usize = 64;
 
 /// The most layers of a referrer that are read, and the most earlier versions of cosign's tag for attestations.
 const LAYERS_MAX: usize = 16;
 const VERSIONS_MAX: usize = 16;
+
+/// The most characters of a type or a name that count.
+pub(super) const LABEL_MAX: usize = 256;
 
 /// Which attachments are of interest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,11 +85,32 @@ impl AttachedFile {
         known.or(self.label.hint.as_ref()).map_or("", String::as_str)
     }
 
-    /// When it was made, in milliseconds since the Unix epoch. Nothing is newer than its arrival.
+    /// The type of its statement, or else that of its content.
+    pub(super) fn kind_or_media_type(&self) -> &str {
+        if self.kind().is_empty() { &self.label.media_type } else { self.kind() }
+    }
+
+    /// When it was made at the latest, in milliseconds since the Unix epoch. Nothing is newer than its arrival.
     pub(super) fn time_ms(&self) -> u64 {
-        let (statement, report) = (self.statement.as_deref(), self.report.as_deref());
-        let written = statement.and_then(|it| it.time_ms).or(report.and_then(|it| it.made_ms));
-        written.or(statement.and_then(Statement::made_ms)).unwrap_or(u64::MAX).min(self.arrived_ms)
+        self.stated_ms().min(self.arrived_ms)
+    }
+
+    /// Whether it is a scan or an SBOM that does not say when it was made. It may be far older than its signature and its arrival.
+    pub(super) fn is_undated(&self) -> bool {
+        let has_list = self.report.as_ref().is_some_and(|it| it.findings.is_some() || it.packages.is_some());
+        has_list && self.written_ms().is_none()
+    }
+
+    /// When it was written or else signed; the largest number if it says neither.
+    fn stated_ms(&self) -> u64 {
+        self.written_ms().or(self.statement.as_deref().and_then(Statement::made_ms)).unwrap_or(u64::MAX)
+    }
+
+    /// The time in its text. A statement can be newer than the report in it.
+    fn written_ms(&self) -> Option<u64> {
+        let of_statement = self.statement.as_ref().and_then(|statement| statement.time_ms);
+        let of_report = self.report.as_ref().and_then(|report| report.made_ms);
+        of_statement.into_iter().chain(of_report).min()
     }
 }
 
@@ -95,7 +124,6 @@ pub(super) struct Label {
 
 impl Label {
     fn new(media_type: &str, hint: Option<&String>) -> Self {
-        const LABEL_MAX: usize = 256;
         let cut = |text: &str| String::from_iter(text.chars().take(LABEL_MAX));
         Self { media_type: cut(media_type), hint: hint.map(|hint| cut(hint)) }
     }
@@ -109,12 +137,15 @@ pub(super) struct SearchResult {
     pub(super) older: u64,
     /// Why something may be missing.
     pub(super) unread: Option<String>,
+    /// How often something could not be read.
+    failures: usize,
     /// The manifests that have been read, each after its subject.
     seen: HashSet<(RepositoryName, Digest, Digest)>,
 }
 
 impl SearchResult {
     pub(super) fn note<T>(&mut self, read: Result<T, Unread>) -> Option<T> {
+        self.failures += usize::from(read.is_err());
         read.map_err(|Unread(reason)| _ = self.unread.get_or_insert(reason)).ok()
     }
 }
@@ -138,6 +169,11 @@ pub(super) struct Search<'a> {
     tallies: HashMap<Label, Tally>,
     found: Vec<AttachedFile>,
     unverified: usize,
+    postponed: Vec<Postponed>,
+    /// By the hash of their series.
+    newest: HashMap<u64, Newest>,
+    /// How many of the postponed reports count although they are not verified.
+    older_unverified: usize,
     result: &'a mut SearchResult,
 }
 
@@ -151,8 +187,20 @@ impl<'a> Search<'a> {
         result: &'a mut SearchResult,
     ) -> Self {
         let verified = if wanted == Wanted::AllReferrers { usize::MAX } else { VERIFIED_EACH * platforms.max(1) };
-        let (enough, tallies) = ([verified, verified.max(UNVERIFIED_EACH)], HashMap::new());
-        Self { examiner, repository, subject, wanted, enough, tallies, found: Vec::new(), unverified: 0, result }
+        Self {
+            examiner,
+            repository,
+            subject,
+            wanted,
+            enough: [verified, verified.max(UNVERIFIED_EACH)],
+            tallies: HashMap::new(),
+            found: Vec::new(),
+            unverified: 0,
+            postponed: Vec::new(),
+            newest: HashMap::new(),
+            older_unverified: 0,
+            result,
+        }
     }
 
     /// Adds the referrers, and what is under cosign's tags.
@@ -198,13 +246,16 @@ impl<'a> Search<'a> {
             images.companion(&self.subject, Companion::Referrers)?.filter(|_| self.wanted != Wanted::AllReferrers);
         if let Some(index) = index.map(|index| images.record(&index)).transpose()?.flatten() {
             let known: HashSet<Digest> = listed.iter().map(|(digest, _)| *digest).collect();
-            let others = images.entries(&index)?.into_iter().filter(|entry| !known.contains(entry));
+            let mut others = images.entries(&index)?.into_iter().filter(|entry| !known.contains(entry));
             // The tag of an image can look like this one. Admission reads such entries, too, but only their signatures.
             let is_signed = |entry: &Digest| {
                 let manifest = self.examiner.manifest(self.repository, entry).ok().flatten().unwrap_or_default();
                 manifest.layers.iter().any(|layer| Layer::of(layer).is_some())
             };
-            listed.extend(others.take(LAYERS_MAX).filter(is_signed).map(|entry| (entry, Label::default())));
+            listed.extend(others.by_ref().take(LAYERS_MAX).filter(is_signed).map(|entry| (entry, Label::default())));
+            if others.next().is_some() {
+                self.result.note::<()>(Err(Unread("its tag for referrers lists too many".to_owned())));
+            }
         }
         let mut newest = Vec::new();
         for (digest, label) in listed.into_iter().filter(|(_, label)| self.is_wanted(label)) {
@@ -213,13 +264,14 @@ impl<'a> Search<'a> {
         newest.sort_by_key(|(revision, ..)| Reverse(*revision));
         for (_, arrived_ms, digest, label) in newest {
             let may_be_signed = is_signed_type(Some(&label.media_type)) != Some(false);
-            if self.skips(&label, arrived_ms, true) {
-                continue;
+            if !self.can_wait(&label, arrived_ms, true) {
+                let signers = self.approvers(&digest)?;
+                if !self.can_wait(&label, arrived_ms, may_be_signed || !signers.is_empty()) {
+                    self.add_manifest(digest, &label, &signers)?;
+                    continue;
+                }
             }
-            let signers = self.approvers(&digest)?;
-            if !self.skips(&label, arrived_ms, may_be_signed || !signers.is_empty()) {
-                self.add_manifest(digest, &label, &signers)?;
-            }
+            self.postponed.push(Postponed::Referrer { digest, label, arrived_ms });
         }
         Ok(())
     }
@@ -231,14 +283,12 @@ impl<'a> Search<'a> {
     }
 
     /// Whether enough newer ones have been found.
-    fn skips(&mut self, label: &Label, arrived_ms: u64, may_be_verified: bool) -> bool {
+    fn can_wait(&self, label: &Label, arrived_ms: u64, may_be_verified: bool) -> bool {
         let Some(tally) = self.tallies.get(label) else { return false };
         let is_outdated = self.wanted != Wanted::AllReferrers
             && tally.verified_ms.iter().filter(|made_ms| **made_ms > arrived_ms).nth(self.enough[0] - 1).is_some();
         let cannot_count = !may_be_verified || self.examiner.signers.is_empty();
-        let skips = is_outdated || (cannot_count && tally.unverified >= self.enough[1]);
-        self.result.older += u64::from(skips);
-        skips
+        is_outdated || (cannot_count && tally.unverified >= self.enough[1])
     }
 
     /// The signers who have signed an attachment as they would sign an image.
@@ -271,16 +321,23 @@ impl<'a> Search<'a> {
     }
 
     fn add_manifest(&mut self, digest: Digest, label: &Label, signers: &[String]) -> Result<(), Unread> {
-        let Some((manifest, arrived_ms)) = self.open(digest)? else { return Ok(()) };
+        for file in self.files_of(digest, label, signers)? {
+            self.add(file);
+        }
+        Ok(())
+    }
+
+    /// The layers of a manifest, verified if they are signed.
+    fn files_of(&mut self, digest: Digest, label: &Label, signers: &[String]) -> Result<Vec<AttachedFile>, Unread> {
+        let Some((manifest, arrived_ms)) = self.open(digest)? else { return Ok(Vec::new()) };
+        if !manifest.layers.iter().skip(LAYERS_MAX).all(is_compressed) {
+            self.result.note::<()>(Err(Unread(format!("an attachment has more than {LAYERS_MAX} files"))));
+        }
         let mut layers = Vec::from_iter(manifest.layers.into_iter().take(LAYERS_MAX).map(Some));
         if layers.is_empty() {
             layers.push(None);
         }
-        for layer in layers {
-            let file = self.examined(digest, layer, label.clone(), arrived_ms, signers)?;
-            self.add(file);
-        }
-        Ok(())
+        layers.into_iter().map(|layer| self.examined(digest, layer, label.clone(), arrived_ms, signers)).collect()
     }
 
     fn add_companions(&mut self) -> Result<(), Unread> {
@@ -315,7 +372,7 @@ impl<'a> Search<'a> {
     }
 
     /// Adds those layers under one of cosign's tags that `keeps` accepts. The pusher decides their order, but not their age.
-    fn add_layers(&mut self, digest: Digest, keeps: impl Fn(&AttachedFile) -> bool) -> Result<(), Unread> {
+    fn add_layers(&mut self, digest: Digest, keeps: fn(&AttachedFile) -> bool) -> Result<(), Unread> {
         let Some((manifest, stored_ms)) = self.open(digest)? else { return Ok(()) };
         let mut layers = Vec::new();
         for layer in manifest.layers.into_iter().rev() {
@@ -327,11 +384,13 @@ impl<'a> Search<'a> {
         layers.sort_by_key(|(arrived_ms, _)| Reverse(*arrived_ms));
         for (arrived_ms, layer) in layers {
             let label = Label::new(&layer.media_type, hint(&layer.annotations));
-            if !self.skips(&label, arrived_ms, Layer::of(&layer).is_some()) {
-                let file = self.examined(digest, Some(layer), label, arrived_ms, &[])?;
-                if keeps(&file) {
-                    self.add(file);
-                }
+            if self.can_wait(&label, arrived_ms, Layer::of(&layer).is_some()) {
+                self.postponed.push(Postponed::Layer { manifest: digest, layer, label, arrived_ms, keeps });
+                continue;
+            }
+            let file = self.examined(digest, Some(layer), label, arrived_ms, &[])?;
+            if keeps(&file) {
+                self.add(file);
             }
         }
         Ok(())
@@ -389,41 +448,57 @@ impl<'a> Search<'a> {
             self.unverified += 1;
             // The first under each label stays, because it may be the only report.
             if self.wanted != Wanted::AllReferrers && self.unverified > UNVERIFIED_MAX && tally.unverified > 1 {
-                self.result.older += 1;
+                self.postponed.push(Postponed::File(file));
                 return;
             }
         }
         self.found.push(file);
     }
 
-    /// Keeps the newest statements of each kind, and reads the reports.
-    fn finish(self) {
-        let Self { examiner, mut found, result, wanted, enough, .. } = self;
+    /// Reads the reports: first those in the newest statements of each kind, and then the others.
+    fn finish(mut self) {
+        let mut found = std::mem::take(&mut self.found);
         found.sort_by_key(|file| (!file.is_verified(), Reverse(file.time_ms())));
-        let (mut counts, mut unverified) = (HashMap::new(), 0);
+        let mut counts = HashMap::new();
+        let mut unverified = 0;
+        let mut older = Vec::new();
         for mut file in found {
             let count = counts.entry((file.kind().to_owned(), file.signers.clone())).or_insert(0);
             *count += usize::from(file.statement.is_some());
-            let is_older = file.statement.is_some() && *count > enough[usize::from(!file.is_verified())];
+            let is_older = file.statement.is_some() && *count > self.enough[usize::from(!file.is_verified())];
             unverified += usize::from(!is_older && !file.is_verified());
-            if is_older || (wanted != Wanted::AllReferrers && unverified > 2 * UNVERIFIED_MAX) {
-                result.older += 1;
-                continue;
+            if is_older || (self.wanted != Wanted::AllReferrers && unverified > 2 * UNVERIFIED_MAX) {
+                older.push(Postponed::File(file));
+            } else {
+                self.read_report(&mut file);
+                self.keep(file);
             }
-            let may_be_report = wanted != Wanted::Signatures && file.objection.is_none() && !file.is_signature();
-            match file.layer.as_ref().filter(|_| may_be_report) {
-                Some(layer) if layer.size > SIZE_MAX => {
-                    file.objection = Some(format!("it is larger than {} MiB", SIZE_MAX >> 20));
-                }
-                Some(layer) if layer.media_type.ends_with("gzip") || layer.media_type.ends_with("zstd") => {}
-                Some(layer) => {
-                    let read = examiner.summary(&file.repository, layer);
-                    file.objection = read.as_ref().err().map(|Unread(reason)| reason.clone());
-                    file.report = result.note(read);
-                }
-                None => {}
-            }
-            result.files.push(file);
+        }
+        // These are newer than those that were not even opened.
+        self.postponed.splice(..0, older);
+        self.add_postponed();
+    }
+
+    /// Adds to a file what its report says, or why that cannot be read.
+    fn read_report(&mut self, file: &mut AttachedFile) {
+        if self.wanted == Wanted::Signatures || file.objection.is_some() || file.is_signature() {
+            return;
+        }
+        let Some(layer) = &file.layer else { return };
+        if layer.size > SIZE_MAX {
+            file.objection = Some(format!("it is larger than {} MiB", SIZE_MAX >> 20));
+        } else if !is_compressed(layer) {
+            let read = self.examiner.summary(&file.repository, layer);
+            file.objection = match &read {
+                Ok(report) if report.is_too_costly => Some("it takes too much work or memory for its size".to_owned()),
+                Ok(_) => None,
+                Err(Unread(reason)) => Some(reason.clone()),
+            };
+            file.report = self.result.note(read);
         }
     }
+}
+
+fn is_compressed(layer: &Descriptor) -> bool {
+    layer.media_type.ends_with("gzip") || layer.media_type.ends_with("zstd")
 }

@@ -71,7 +71,10 @@ async fn exposure(node: &Node, view: &View, text: &str) -> Markup {
         Ok(found) => found,
         Err(error) => return html! { p.notice { (capitalized(&error.message())) "." } },
     };
-    let is_clean = found.affected.is_empty() && found.unknown.is_empty() && found.unverified.is_empty();
+    let is_clean = found.affected.is_empty()
+        && found.unknown.is_empty()
+        && found.unverified.is_empty()
+        && found.warnings.is_empty();
     html! {
         p.verdict.warning[!is_clean].bad[!found.affected.is_empty()] { (found.summary(&question).join(" ")) }
         @if !found.affected.is_empty() || !found.unknown.is_empty() { div.scroll.lines { table {
@@ -81,7 +84,7 @@ async fn exposure(node: &Node, view: &View, text: &str) -> Markup {
                 td.wrap {
                     @for it in &one.matches { div {
                         bdi.alarming { (it.package) " " (it.version) } @if !it.fixed.is_empty() { ", fixed in " bdi { (it.fixed) } } " "
-                        small { (ago_at(node.consensus.now_ms(), &it.time)) ", " @if it.signers.is_empty() { "unverified" } @else { "by " (it.signers.join(" and ")) } }
+                        small { @if it.is_undated { "attached " } (ago_at(node.consensus.now_ms(), &it.time)) ", " @if it.signers.is_empty() { "unverified" } @else { "by " (it.signers.join(" and ")) } }
                     } }
                     @if let Some(gap) = &one.gap { span.missing { "Unknown: " (gap) } }
                 }

@@ -45,10 +45,10 @@ pub(super) fn facts(inspection: &Inspection, now_ms: u64) -> Markup {
     let facts = inspection.facts();
     html! { @for group in facts.chunk_by(|one, other| one.topic == other.topic) {
         dt { (group[0].topic) }
-        dd { @for Fact { text, time, assurance, is_alarming, .. } in group { p {
+        dd { @for Fact { text, time, is_undated, assurance, is_alarming, .. } in group { p {
             (mark(*assurance))
             bdi.alarming[*is_alarming].missing[*assurance == Assurance::Missing] { (capitalized(text)) }
-            @if let Some(time) = time { @if !text.is_empty() { ", " } (ago_at(now_ms, time)) }
+            @if let Some(time) = time { @if !text.is_empty() { ", " } @if *is_undated { "attached " } (ago_at(now_ms, time)) }
         } } }
     } }
 }
@@ -64,10 +64,10 @@ pub(super) fn briefs(inspection: &Inspection, now_ms: u64) -> Markup {
     }
     let hidden = scans - facts.iter().filter(|fact| fact.topic == "Scanned").count();
     html! { ul.briefs {
-        @for Fact { topic, text, brief, time, assurance, is_alarming } in &facts {
+        @for Fact { topic, text, brief, time, is_undated, assurance, is_alarming } in &facts {
             li.verified[*assurance == Assurance::Verified && !*is_alarming].unverified[*assurance == Assurance::Unverified] title={ (topic) ": " (limited(text)) } {
                 bdi.alarming[*is_alarming] { (limited(brief)) }
-                @if let Some(time) = time { @if *topic == "Scanned" { ", scanned" } " " (ago_at(now_ms, time)) }
+                @if let Some(time) = time { @if *is_undated { ", attached" } @else if *topic == "Scanned" { ", scanned" } " " (ago_at(now_ms, time)) }
                 @if *assurance == Assurance::Unverified { " (unverified)" }
             }
         }
@@ -108,7 +108,8 @@ pub(super) fn list(
     listing: &WantedRows,
 ) -> Option<Markup> {
     let cut = html! { p.count { "Only the first " (ROWS) " are shown. Search for others, or download the report." } };
-    let unread = html! { @if let Some(reason) = &inspection.unread { p.notice { "This list may be incomplete: " (reason) "." } } };
+    let gap = if listing.findings.is_some() { &inspection.findings_gap } else { &inspection.packages_gap };
+    let unread = html! { @if let Some(reason) = gap { p.notice { "This list may be incomplete: " (reason) "." } } };
     match (&listing.findings, &listing.packages) {
         _ if listing.limit != ROWS => None,
         (Some(text), _) => Some(html! {
@@ -124,7 +125,7 @@ pub(super) fn list(
             (unread)
             (search(repository, reference, PACKAGES, text.as_deref().unwrap_or_default()))
             @if inspection.packages.is_empty() {
-                p { @if has_packages(inspection) { "No report lists such a package." } @else { "They are unknown, because there is no SBOM." } }
+                @if gap.is_none() { p { @if has_packages(inspection) { "No report lists such a package." } @else { "They are unknown, because there is no SBOM." } } }
             } @else { div.scroll { table {
                 thead { tr { th { "Package" } th { "Version" } th.minor { "Type" } th { "Report" } } }
                 tbody { @for one in &inspection.packages { tr {
@@ -179,7 +180,7 @@ fn attachment(one: &Attachment, now_ms: u64) -> Markup {
             Some(reason) => { "Does not count: " bdi { (limited(reason)) } }
             None => { (mark(one.assurance())) bdi { (one.author()) } }
         } }
-        td { (ago_at(now_ms, &one.time)) }
+        td { @if one.is_undated { "attached " } (ago_at(now_ms, &one.time)) }
         td.number { @if one.blob.is_some() { (ByteSize(one.bytes)) } @else { (short(&one.manifest.to_string())) } }
         td { @if let Some(blob) = one.blob {
             @let download = format!("/ui/attachments/{}?blob={blob}", one.repository);

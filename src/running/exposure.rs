@@ -18,7 +18,7 @@ use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::view::View;
-use crate::inspection::{Inspection, Inspector, ReportMatch};
+use crate::inspection::{Inspection, Inspector, Patience, ReportMatch};
 use crate::kubernetes::Age;
 use crate::kubernetes::survey::{Survey, Usage};
 use crate::reports::Question;
@@ -50,6 +50,9 @@ pub(crate) struct Exposure {
     pub(crate) total: u64,
     /// The time of the oldest report by which an image is unaffected, in RFC 3339 format.
     pub(crate) oldest_report: Option<String>,
+    /// How many images are unaffected according to a report that does not say when it was made.
+    #[serde(default)]
+    pub(crate) undated: u64,
     /// The clusters that were not searched, or do not report.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
@@ -198,13 +201,14 @@ impl Running {
         while images.len() > 0 {
             let (some, question, machines) =
                 (Vec::from_iter(images.by_ref().take(ONE_TURN)), question.clone(), machines.clone());
-            let answers =
-                inspector.examine(view, deadline.saturating_duration_since(Instant::now()), move |examiner| {
-                    let answer = |(repository, image): (Option<RepositoryName>, ExposedImage)| {
-                        (image.digest.map(|it| examiner.answer(repository.as_ref(), it, &question, &machines)), image)
-                    };
-                    Ok(Vec::from_iter(some.into_iter().map(answer)))
-                });
+            let left = deadline.saturating_duration_since(Instant::now());
+            let patience = Patience { all: left, older: left.saturating_sub(SEARCH_WITHIN / 2) };
+            let answers = inspector.examine(view, patience, move |examiner| {
+                let answer = |(repository, image): (Option<RepositoryName>, ExposedImage)| {
+                    (image.digest.map(|it| examiner.answer(repository.as_ref(), it, &question, &machines)), image)
+                };
+                Ok(Vec::from_iter(some.into_iter().map(answer)))
+            });
             for (answer, image) in answers.await? {
                 let Some(mut answer) = answer else {
                     let gap = Some("it is not stored here, and no pod reports its digest".to_owned());
@@ -220,6 +224,7 @@ impl Running {
                 } else {
                     exposure.oldest_report =
                         exposure.oldest_report.take().into_iter().chain(answer.reported_ms.map(rfc3339)).min();
+                    exposure.undated += u64::from(answer.is_undated);
                     exposure.unverified.extend(answer.is_unverified.then_some(image));
                 }
             }
@@ -310,6 +315,9 @@ impl Exposure {
         lines.extend(oldest.map(|time| {
             format!("The oldest scan that does not list it is from {time:.10}, and misses what was published later.")
         }));
+        if self.undated > 0 && matches!(question, Question::Vulnerability(_)) {
+            lines.push(format!("For {} of the unaffected, the scan does not say how old it is.", self.undated));
+        }
         lines.extend(self.warnings.iter().map(|warning| format!("Note that {warning}.")));
         lines
     }

@@ -3,10 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft::{Referrer, Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
+use quick_cache::sync::GuardResult;
 
 use super::formats::{COUNT_MAX, Layer, SIZE_MAX, hint, is_signed_type, signatures_in, verify_memory};
 use super::{Statement, Unusable, VerifiedStatements};
@@ -28,6 +30,11 @@ pub(crate) trait Files {
     /// # Errors
     /// Why they cannot be read in time.
     fn read(&self, digest: &Digest, size: u64, factor: usize) -> Result<(Bytes, Share), String>;
+
+    /// Prepares to wait for another request that verifies the same layer. Returns for how long; `None` for as long as that takes.
+    fn begin_waiting(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// A signature that was found.
@@ -199,9 +206,20 @@ impl SignatureSearch<'_> {
             Err(unread) => Err(unread),
         };
         // The pods of a rollout wait for one verification, which takes long for a large statement.
-        let verified = self.verified.0.get_or_insert_with(&layer.identity(self.signers), || {
-            self.with_content(&digest, body, size, verify_memory(self.signers), verify)?
-        });
+        let cache = &self.verified.0;
+        let key = layer.identity(self.signers);
+        let found = match cache.get_value_or_guard(&key, Some(Duration::ZERO)) {
+            GuardResult::Timeout => cache.get_value_or_guard(&key, self.files.begin_waiting()),
+            found => found,
+        };
+        let verified = match found {
+            GuardResult::Value(verified) => Ok(verified),
+            GuardResult::Guard(guard) => {
+                let verified = self.with_content(&digest, body, size, verify_memory(self.signers), verify);
+                verified.and_then(|verified| verified).inspect(|verified| _ = guard.insert(verified.clone()))
+            }
+            GuardResult::Timeout => Err(Unusable::Unread(format!("{digest} is still being verified; ask again"))),
+        };
         let statement = verified.and_then(|verified| verified.map_err(Unusable::Invalid));
         if let Ok(statement) = &statement {
             for signer in self.signers.iter().filter(|signer| statement.outdated_roots.contains(&signer.name)) {

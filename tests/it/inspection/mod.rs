@@ -134,6 +134,83 @@ fn nothing_that_a_pusher_attaches_hides_a_verified_finding() -> Result<()> {
     })
 }
 
+/// What Grype wrote so many hours ago, as the predicate of a scan.
+fn by_grype(hours_ago: u64) -> Value {
+    let mut report = scan(&[], "", hours_ago);
+    let found = json!({"vulnerability": {"id": "CVE-2026-7777", "severity": "Critical"}, "artifact": {"name": "zlib"}});
+    report["scanner"]["result"] = json!({"matches": [found], "descriptor": {"name": "grype"}});
+    report
+}
+
+#[test]
+fn no_number_of_clean_scans_hides_or_deletes_that_of_another_tool() -> Result<()> {
+    scanned(async |it| {
+        let unsigned = push_for(&it.client, "app", "unsigned", "amd64").await?.digest;
+        let unsigned = Subject { digest: &unsigned, ..it.subject() };
+        let bundle = |report: &Value| it.key.bundle(&it.digest, SCAN, report);
+        for number in 0..12 {
+            let report = if number == 0 { by_grype(0) } else { scan(&[], "", 0) };
+            it.subject().attest(&it.key, SCAN, &report).await?;
+            unsigned.attach("application/json", report.to_string(), json!({"number": number.to_string()})).await?;
+        }
+        let both = ["1 critical (grype", "no findings (trivy", "CVE-2026-7777", "!may be more"];
+        // The second time, the node remembers the older ones.
+        for _ in 0..2 {
+            says(it.cluster, "inspect app:v1 --findings", &both).await?;
+            says(it.cluster, "inspect app:unsigned --findings", &both).await?;
+        }
+        contains(&it.client.get("/ui/repositories/app").await?.text(), &["1 critical"])?;
+        it.client.apply("{kind: retention, scans: [{repositories: app, keep_newest: 1}]}").await?;
+        says(it.cluster, "retention run", &["Deleted 0 tags and 20 scans."]).await?;
+        says(it.cluster, "inspect app:v1 --findings", &both).await?;
+
+        // cosign 2 has them all under one tag. This newer scan by Grype is only there.
+        let mut newer = by_grype(0);
+        newer["scanner"]["result"]["matches"][0]["vulnerability"]["severity"] = "High".into();
+        let mut envelopes = vec![bundle(&newer)?["dsseEnvelope"].take()];
+        for _ in 0..6 {
+            envelopes.push(bundle(&scan(&[], "", 0))?["dsseEnvelope"].take());
+        }
+        it.put_envelopes(&envelopes).await?;
+        says(it.cluster, "inspect app:v1", &["1 high (grype", "no findings (trivy", "!critical"]).await.map(drop)
+    })
+}
+
+#[test]
+fn a_clean_scan_does_not_make_up_for_one_that_is_unreadable_or_has_no_time() -> Result<()> {
+    scanned(async |it| {
+        let advisory = json!({"id": "a".repeat(300), "affects": vec![json!({}); 900]});
+        for (tag, report) in [
+            ("costly", json!({"bomFormat": "CycloneDX", "vulnerabilities": [&advisory, &advisory]})),
+            ("partial", json!({"matches": [7], "descriptor": {"name": "grype"}})),
+            ("foreign", json!({"scanner": {"result": {"problems": ["CVE-2026-7777"]}}})),
+        ] {
+            let digest = push_for(&it.client, "app", tag, "amd64").await?.digest;
+            let subject = Subject { digest: &digest, ..it.subject() };
+            subject.attest(&it.key, SCAN, &report).await?;
+            for _ in 0..6 {
+                subject.attest(&it.key, SCAN, &scan(&[], "", 0)).await?;
+            }
+            let wanted = ["there may be more: the report", "findings are unknown", "!No findings to show"];
+            says(it.cluster, &format!("inspect app:{tag} --findings"), &wanted).await?;
+            let found = it.client.get(&format!("/api/v1/inspection?image=app:{tag}")).await?.json();
+            ensure!(found["unscanned"] == json!(["linux/amd64"]), "{found}");
+            let page = it.client.get(&format!("/ui/repositories/app?image={tag}&findings=")).await?.text();
+            contains(&page, &["may be incomplete", "!No findings to show"])?;
+        }
+
+        let undated = json!({"runs": [{"tool": {"driver": {"name": "Trivy"}}, "results": []}]});
+        it.subject().attest(&it.key, SCAN, &scan(&[OPENSSL], "", 5)).await?;
+        it.subject().attest(&it.key, SCAN, &undated).await?;
+        let wanted =
+            ["1 critical (trivy, attested by scanner), 5h ago", "no findings (trivy, attested by scanner), attached"];
+        says(it.cluster, "inspect app:v1", &wanted).await?;
+        contains(&it.client.get("/ui/repositories/app").await?.text(), &["scans incomplete", ", attached"])?;
+        it.subject().attest(&it.key, SCAN, &scan(&[], "", 0)).await?;
+        says(it.cluster, "inspect app:v1", &["!critical", "!scanner), attached"]).await.map(drop)
+    })
+}
+
 #[test]
 fn a_report_about_something_else_does_not_make_an_image_clean() -> Result<()> {
     scanned(async |it| {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::kubernetes::Kubernetes;
-use chaos_tests::reports::scan;
+use chaos_tests::reports::{Subject, scan};
 use chaos_tests::tools;
 use serde_json::{Value, json};
 
@@ -117,7 +117,13 @@ fn reports_are_read_however_they_are_attached_and_searched_for_what_runs() -> Re
         })
         .await?;
         says(cluster, "running --cve CVE-2026-9999", &["No report names", "For 2 of the unaffected"]).await?;
+        says(cluster, "running --cve CVE-2026-9999", &["For 1 of the unaffected, the scan does not say"]).await?;
         says(cluster, "running --package busybox@1.37", &["5 of 11 images have busybox@1.37", "other.example/app:v1"])
+            .await?;
+        let scanned = push_for(&client, "app", "trivy", "amd64").await?.digest;
+        let subject = Subject { client: &client, repository: "app", digest: &scanned };
+        subject.attach("application/vnd.example.grype+json", "{\"matches".to_owned(), json!({})).await?;
+        says(cluster, "running --cve CVE-2026-9999", &["7 of 11 images have no complete scan", "is unreadable"])
             .await?;
         says(cluster, "inspect app:att", &["Runs         1 pod in default"]).await?;
         contains(&client.get("/ui/repositories/app").await?.text(), &["runs: 1 pod in default", "!sha256-"])?;

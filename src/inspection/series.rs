@@ -1,0 +1,59 @@
+//! Which attachments can replace each other. The search for attachments and the deletion of old scans both go by this.
+
+use flotilla_storage::Digest;
+
+use super::gaps::ReportList;
+use super::search::AttachedFile;
+
+/// What the attachments of a manifest must have in common for the newest to say all that counts. So no tool replaces the scans of
+/// another, nobody replaces a verified scan by attaching others, and a policy keeps the one that it depends on.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct Series<'a> {
+    signers: &'a [String],
+    is_signed: bool,
+    /// The issuer in its certificate.
+    issuer: Option<&'a str>,
+    kind: &'a str,
+    /// A report without a time may be older than any other.
+    is_undated: bool,
+    has_objection: bool,
+    may_be_unreadable_scan: bool,
+    content: Option<Content<'a>>,
+}
+
+/// What a report is, and what it is about.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Content<'a> {
+    format: &'a str,
+    tool: &'a str,
+    platform: Option<String>,
+    image: &'a [Digest],
+    has_findings: bool,
+    has_packages: bool,
+    is_partial: bool,
+}
+
+impl<'a> Series<'a> {
+    /// The series of a file whose report has been read.
+    pub(super) fn of(file: &'a AttachedFile) -> Self {
+        let certificate = file.statement.as_ref().and_then(|statement| statement.certificate.as_ref());
+        Self {
+            signers: &file.signers,
+            is_signed: file.statement.is_some(),
+            issuer: certificate.map(|certificate| certificate.issuer.as_str()),
+            kind: file.kind_or_media_type(),
+            is_undated: file.is_undated(),
+            has_objection: file.objection.is_some(),
+            may_be_unreadable_scan: file.why_unreadable(ReportList::Findings).is_some(),
+            content: file.report.as_deref().map(|report| Content {
+                format: report.format,
+                tool: &report.tool,
+                platform: report.platform.as_ref().map(ToString::to_string),
+                image: &report.image,
+                has_findings: report.findings.is_some(),
+                has_packages: report.packages.is_some(),
+                is_partial: report.is_partial,
+            }),
+        }
+    }
+}
