@@ -74,7 +74,7 @@ rules:
     resources: [pods, podtemplates, replicationcontrollers]
     verbs: [list]
   - apiGroups: [apps]
-    resources: [deployments, statefulsets, daemonsets, replicasets]
+    resources: [deployments, statefulsets, daemonsets, replicasets, controllerrevisions]
     verbs: [list]
   - apiGroups: [batch]
     resources: [jobs, cronjobs]

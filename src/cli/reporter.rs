@@ -12,7 +12,7 @@ use super::api::{self, Node, Query};
 use super::image_names::if_earlier_release;
 use super::output::{complain, progress, table};
 use crate::documents::account::is_name;
-use crate::kubernetes::Kubernetes;
+use crate::kubernetes::{ClusterListing, Kubernetes};
 use crate::reporters::ReportingClusters;
 use crate::reporters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn, UsedImage};
 use crate::signals;
@@ -109,8 +109,15 @@ impl RunReporter {
         if !is_due {
             return Ok(last);
         }
-        let (ClusterFacts { identity, platforms, unchecked_namespaces }, entries) =
+        let ClusterListing { facts, entries, forbidden } =
             kubernetes.report().await.context("cannot list the cluster")?;
+        if !forbidden.is_empty() {
+            complain(format_args!(
+                "this account may not list {forbidden}, so retention may delete the earlier images of StatefulSets and \
+                 DaemonSets. Upgrade the reporter's chart or manifest, or grant it `list` on them in the API group apps"
+            ));
+        }
+        let ClusterFacts { identity, platforms, unchecked_namespaces } = facts;
         let images = entries.into_iter().map(|ReportedImage { image, namespace, digest }| UsedImage {
             image,
             namespace,

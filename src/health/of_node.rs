@@ -178,7 +178,8 @@ fn admission(node: &Node) -> Option<Problem> {
 fn running_images(node: &Node) -> Option<Problem> {
     let reason = node.upkeep.why_running_images_are_unprotected()?;
     let message = format!("retention and eviction may delete images that run in Kubernetes, because {reason}");
-    let remedy = "Give the node an account that may list pods and workloads in all namespaces (docs/running-images.md)";
+    let remedy = "Upgrade the Helm chart, or give the node an account with the role in docs/running-images.md, which grants \
+                  `list` in all namespaces";
     Some(Problem::new(ProblemKind::RunningImagesUnprotected, &node.config.name, message, remedy))
 }
 

@@ -10,6 +10,7 @@ mod objects;
 mod outages;
 mod pods;
 mod recent;
+mod refusals;
 mod report;
 mod running_images;
 mod stateful_set;
@@ -47,7 +48,10 @@ pub(crate) use failover::{Failover, Obstacles};
 pub(crate) use installation::Installation;
 pub(crate) use recent::Age;
 use recent::Recent;
-pub(crate) use workloads::Workloads;
+use refusals::ListAnswers;
+pub(crate) use report::ClusterListing;
+pub(crate) use running_images::MentionedImages;
+pub(crate) use workloads::{ForbiddenLists, Workloads};
 
 /// The API group of the resource `repositories` in roles.
 const GROUP: &str = "flotilla";
@@ -87,6 +91,7 @@ pub(crate) struct Kubernetes {
     /// The name of this installation, if it is one.
     release: Option<Arc<str>>,
     workloads: Arc<Recent<Workloads>>,
+    list_answers: Arc<Mutex<ListAnswers>>,
     platforms: Arc<Recent<Vec<String>>>,
     answers: Arc<Cache<Question, (CachedAnswer, Instant)>>,
     /// How many questions each account may cause.
@@ -157,6 +162,10 @@ async fn configuration(file: Option<&Path>) -> anyhow::Result<Option<Config>> {
             Err(_) => return Ok(None),
         },
     };
+    // Otherwise, kube fails on a machine without certificate authorities, although it needs none.
+    if config.cluster_url.scheme_str() == Some("http") {
+        config.root_cert.get_or_insert_default();
+    }
     config.connect_timeout = Some(ANSWER_LIMIT);
     config.read_timeout = Some(ANSWER_LIMIT);
     // Otherwise, the time for which a connection was idle counts towards the next response.
@@ -209,6 +218,7 @@ impl Kubernetes {
             lists: Arc::new(client_for(for_lists)?),
             release: release.map(Arc::from),
             workloads: Arc::default(),
+            list_answers: Arc::default(),
             platforms: Arc::default(),
             answers: Arc::new(Cache::new(REMEMBERED_MAX)),
             rates: Arc::new(Cache::new(REMEMBERED_MAX)),

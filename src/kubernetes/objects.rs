@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, RETRY_AFTER};
@@ -16,18 +16,22 @@ use crate::blocking::blocking;
 
 const TEMPLATE: &str = "/spec/template/spec";
 
-/// Pods, and everything that has a pod template: the path of the list, the kind, and the place of the pod's specification.
-pub(super) const WITH_IMAGES: [(&str, &str, &str); 9] = [
-    ("/apis/apps/v1/deployments", "Deployment", TEMPLATE),
-    ("/apis/apps/v1/statefulsets", "StatefulSet", TEMPLATE),
-    ("/apis/apps/v1/daemonsets", "DaemonSet", TEMPLATE),
-    ("/apis/apps/v1/replicasets", "ReplicaSet", TEMPLATE),
-    ("/apis/batch/v1/cronjobs", "CronJob", "/spec/jobTemplate/spec/template/spec"),
-    ("/apis/batch/v1/jobs", "Job", TEMPLATE),
-    ("/api/v1/podtemplates", "PodTemplate", "/template/spec"),
-    ("/api/v1/replicationcontrollers", "ReplicationController", TEMPLATE),
+/// The resource with the earlier templates of StatefulSets and DaemonSets, to which `kubectl rollout undo` returns.
+pub(super) const REVISIONS: &str = "controllerrevisions";
+
+/// Pods, and everything that has a pod template.
+pub(super) static WITH_IMAGES: [ImageList; 10] = [
+    ImageList { group: "apps", resource: "deployments", kind: "Deployment", place: TEMPLATE },
+    ImageList { group: "apps", resource: "statefulsets", kind: "StatefulSet", place: TEMPLATE },
+    ImageList { group: "apps", resource: "daemonsets", kind: "DaemonSet", place: TEMPLATE },
+    ImageList { group: "apps", resource: "replicasets", kind: "ReplicaSet", place: TEMPLATE },
+    ImageList { group: "apps", resource: REVISIONS, kind: "ControllerRevision", place: "/data/spec/template/spec" },
+    ImageList { group: "batch", resource: "cronjobs", kind: "CronJob", place: "/spec/jobTemplate/spec/template/spec" },
+    ImageList { group: "batch", resource: "jobs", kind: "Job", place: TEMPLATE },
+    ImageList { group: "", resource: "podtemplates", kind: "PodTemplate", place: "/template/spec" },
+    ImageList { group: "", resource: "replicationcontrollers", kind: "ReplicationController", place: TEMPLATE },
     // Last, so that the tags in their templates are known.
-    ("/api/v1/pods", "Pod", "/spec"),
+    ImageList { group: "", resource: "pods", kind: "Pod", place: "/spec" },
 ];
 
 /// How many objects one request returns.
@@ -46,6 +50,27 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// How often it is sent if the API server says when to come back, and the longest pause that it may ask for.
 const LIMITED_ATTEMPTS: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// A resource whose objects name images.
+pub(super) struct ImageList {
+    /// Its API group; empty for the core group.
+    pub(super) group: &'static str,
+    /// Its name in paths and roles.
+    pub(super) resource: &'static str,
+    pub(super) kind: &'static str,
+    /// Where an object has the specification of a pod, as a JSON pointer.
+    pub(super) place: &'static str,
+}
+
+impl ImageList {
+    /// The path of the list for all namespaces.
+    pub(super) fn path(&self) -> String {
+        match self.group {
+            "" => format!("/api/v1/{}", self.resource),
+            group => format!("/apis/{group}/v1/{}", self.resource),
+        }
+    }
+}
 
 /// A response with an error status.
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +91,7 @@ pub(super) fn refusal(error: &anyhow::Error) -> Option<&ApiRefusal> {
 /// Calls `each` for every object of a list.
 ///
 /// # Errors
-/// The API server does not answer or refuses, or those of `each`.
+/// The API server does not answer, refuses or sends something else than a list; or those of `each`.
 pub(super) async fn each_object(
     client: &Client,
     path: &str,
@@ -86,11 +111,24 @@ pub(super) async fn each_object(
             },
             Ok(page) => page,
         };
-        items(&page["items"]).try_for_each(&mut each)?;
+        objects_in(&page, path)?.iter().try_for_each(&mut each)?;
         next = token(&page).unwrap_or_default();
         if next.is_empty() {
             return Ok(());
         }
+    }
+}
+
+/// The objects on one page of the list at `path`.
+///
+/// # Errors
+/// The page is not a list. A proxy may answer with any JSON, which must not mean that nothing runs.
+pub(super) fn objects_in<'a>(page: &'a Value, path: &str) -> anyhow::Result<&'a [Value]> {
+    match page.get("items") {
+        Some(Value::Array(objects)) => Ok(objects),
+        // Go writes an empty list like this.
+        Some(Value::Null) if page["kind"].as_str().is_some_and(|kind| kind.ends_with("List")) => Ok(&[]),
+        _ => bail!("{path}: the response is not a list; check the address of the API server, and any proxy before it"),
     }
 }
 
@@ -157,4 +195,41 @@ fn token(page: &Value) -> Option<String> {
 /// The entries of a list; none if it is missing.
 pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_list_can_be_empty() {
+        for page in [json!({"items": []}), json!({"kind": "PodList", "items": null})] {
+            assert!(objects_in(&page, "").unwrap().is_empty(), "{page}");
+        }
+        for page in [json!({}), json!([]), json!({"kind": "PodList"}), json!({"items": null}), json!({"items": {}})] {
+            assert!(objects_in(&page, "").is_err(), "{page}");
+        }
+    }
+
+    #[test]
+    fn every_role_that_is_shipped_or_shown_grants_all_lists() {
+        let roles = [
+            include_str!("../../deploy/kustomize/manifests.yaml"),
+            include_str!("../../deploy/reporter.yaml"),
+            include_str!("../../docs/running-images.md"),
+        ];
+        for role in roles {
+            let rules: Vec<_> = role.split("apiGroups: ").filter(|rule| rule.contains("verbs: [list]")).collect();
+            for ImageList { group, resource, .. } in &WITH_IMAGES {
+                let grants = |rule: &&str| {
+                    let mut lists = rule.split('[').skip(1).filter_map(|rest| rest.split(']').next());
+                    lists.next().is_some_and(|groups| groups.trim_matches('"') == *group)
+                        && lists.next().is_some_and(|resources| resources.split(", ").any(|name| name == *resource))
+                };
+                assert!(rules.iter().any(grants), "{resource} is missing in {role:.100}");
+            }
+        }
+    }
 }

@@ -2,32 +2,41 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use flotilla_raft::{ClusterFacts, ReportedImage};
 
 use super::objects::get;
 use super::survey::{Survey, WebhookReach};
+use super::workloads::ForbiddenLists;
 use super::{Age, Kubernetes};
 use crate::documents::image_reference::ImageReference;
+
+/// What a reporter has found in its cluster.
+pub(crate) struct ClusterListing {
+    pub(crate) facts: ClusterFacts,
+    pub(crate) entries: BTreeSet<ReportedImage>,
+    /// The lists that are left out. They are never those of pods or workloads.
+    pub(crate) forbidden: ForbiddenLists,
+}
 
 impl Kubernetes {
     /// Lists the cluster for a report.
     ///
     /// # Errors
     /// The API server does not answer, or refuses a list: an incomplete report would let retention delete the rest.
-    pub(crate) async fn report(&self) -> anyhow::Result<(ClusterFacts, BTreeSet<ReportedImage>)> {
+    pub(crate) async fn report(&self) -> anyhow::Result<ClusterListing> {
         let namespace = get(&self.lists, "/api/v1/namespaces/kube-system", "").await?;
         let identity =
             namespace["metadata"]["uid"].as_str().context("the namespace kube-system has no uid")?.to_owned();
         let workloads = self.workloads(Age::New).await?;
-        ensure!(workloads.forbidden.is_empty(), "this account may not list {}", workloads.forbidden.join(", "));
         let survey = workloads.survey()?;
         let unchecked_namespaces = match &survey.webhook {
             WebhookReach::All { except, .. } => except.iter().cloned().collect(),
             WebhookReach::None | WebhookReach::Unknown => Vec::new(),
         };
         let facts = ClusterFacts { identity, platforms: self.platforms().await?, unchecked_namespaces };
-        Ok((facts, entries(survey, &workloads.images.references)))
+        let entries = entries(survey, &workloads.images.references);
+        Ok(ClusterListing { facts, entries, forbidden: workloads.forbidden.clone() })
     }
 }
 

@@ -250,7 +250,8 @@ impl Survey {
     }
 }
 
-/// Whether an object runs, or says what will run. Deployments keep ReplicaSets of long ago, and CronJobs their old Jobs.
+/// Whether an object runs, or says what will run. Deployments keep ReplicaSets of long ago, StatefulSets their
+/// ControllerRevisions, and CronJobs their old Jobs.
 fn can_start(kind: &str, object: &Value) -> bool {
     let has_ended = |condition: &Value| {
         condition["status"] == "True" && (condition["type"] == "Complete" || condition["type"] == "Failed")
@@ -259,6 +260,7 @@ fn can_start(kind: &str, object: &Value) -> bool {
         "Pod" => !matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")),
         "ReplicaSet" => !items(&object["metadata"]["ownerReferences"])
             .any(|owner| owner["kind"] == "Deployment" || object["spec"]["replicas"] == 0),
+        "ControllerRevision" => false,
         "Job" => !is_owned(object) && !items(&object["status"]["conditions"]).any(has_ended),
         _ => true,
     }
@@ -275,7 +277,7 @@ fn name_of(object: &Value) -> String {
 }
 
 /// The manifest that a container of a pod runs, once it has been pulled.
-fn digest_of(pod: &Value, container: &Value) -> Option<Digest> {
+pub(super) fn digest_of(pod: &Value, container: &Value) -> Option<Digest> {
     status_of(pod, container)?["imageID"].as_str()?.split_once('@')?.1.parse().ok()
 }
 

@@ -1,11 +1,12 @@
 //! One walk over all pods and workloads, from which retention, eviction and the reports take what they need.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
 
-use super::objects::{WITH_IMAGES, each_object, get, refusal};
+use super::objects::{ImageList, REVISIONS, WITH_IMAGES, each_object, get, objects_in};
 use super::running_images::MentionedImages;
 use super::survey::Survey;
 use super::{Age, Kubernetes};
@@ -18,9 +19,36 @@ pub(crate) struct Workloads {
     /// It has seen everything that existed at this time.
     pub(crate) began: Instant,
     pub(crate) images: MentionedImages,
-    /// The resources that this account may not list, such as `pods`.
-    pub(crate) forbidden: Vec<&'static str>,
+    pub(crate) forbidden: ForbiddenLists,
     survey: Survey,
+}
+
+/// The resources that this account may not list, such as `pods`. A refusal that may be temporary is an error instead.
+#[derive(Clone, Default)]
+pub(crate) struct ForbiddenLists(Vec<&'static str>);
+
+impl ForbiddenLists {
+    /// Whether this account may list everything.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Checks that this account sees all pods and workloads. It may lack their earlier revisions, because the roles of releases
+    /// before 0.15 do not grant that list.
+    ///
+    /// # Errors
+    /// What to grant.
+    pub(crate) fn check_workloads(&self) -> anyhow::Result<()> {
+        let sees_workloads = self.0.iter().all(|resource| *resource == REVISIONS);
+        ensure!(sees_workloads, "this account may not list {self}: grant it `list` on them in all namespaces");
+        Ok(())
+    }
+}
+
+impl fmt::Display for ForbiddenLists {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0.join(", "))
+    }
 }
 
 impl Workloads {
@@ -29,9 +57,7 @@ impl Workloads {
     /// # Errors
     /// The survey is incomplete.
     pub(crate) fn survey(&self) -> anyhow::Result<&Survey> {
-        if !self.forbidden.is_empty() {
-            bail!("this node may not list {}", self.forbidden.join(", "));
-        }
+        self.forbidden.check_workloads()?;
         self.survey.check_size().map(|()| &self.survey)
     }
 }
@@ -40,7 +66,7 @@ impl Kubernetes {
     /// The pods and workloads of all namespaces.
     ///
     /// # Errors
-    /// The API server does not answer, or fails: then it is not known what runs.
+    /// The API server does not answer, fails or may be starting: then it is not known what runs.
     pub(crate) async fn workloads(&self, age: Age) -> anyhow::Result<Arc<Workloads>> {
         let walk = || {
             let walked = tokio::time::timeout(WALK_LIMIT, self.clone().walk());
@@ -55,33 +81,38 @@ impl Kubernetes {
     ///
     /// # Errors
     /// As [`Kubernetes::workloads`].
-    pub(crate) async fn forbidden_lists(&self) -> anyhow::Result<Vec<&'static str>> {
-        let mut resources = Vec::new();
-        for (path, _, _) in WITH_IMAGES {
-            resources.extend(forbidden(path, get(&self.lists, path, "limit=1").await.map(drop))?);
+    pub(crate) async fn forbidden_lists(&self) -> anyhow::Result<ForbiddenLists> {
+        let mut refused = Vec::new();
+        for list in &WITH_IMAGES {
+            let path = list.path();
+            let page = get(&self.lists, &path, "limit=1").await;
+            if self.was_refused(list, page.and_then(|page| objects_in(&page, &path).map(drop)))? {
+                refused.push(list);
+            }
         }
-        Ok(resources)
+        self.forbidden(&refused).await
     }
 
     async fn walk(self) -> anyhow::Result<Workloads> {
-        let (mut survey, mut images, mut refused) =
-            (self.empty_survey().await?, MentionedImages::default(), Vec::new());
+        let mut survey = self.empty_survey().await.inspect_err(|_| self.list_answers.lock().interrupt())?;
+        let mut images = MentionedImages::default();
+        let mut refused = Vec::new();
         let began = Instant::now();
-        for (path, kind, place) in WITH_IMAGES {
-            let listed = each_object(&self.lists, path, |object| {
-                survey.add(kind, object, place);
+        for list in &WITH_IMAGES {
+            let path = list.path();
+            let listed = each_object(&self.lists, &path, |object| {
+                survey.add(list.kind, object, list.place);
                 images.add(object)
             });
-            refused.extend(forbidden(path, listed.await)?);
+            if self.was_refused(list, listed.await)? {
+                refused.push(list);
+            }
         }
-        Ok(Workloads { began, images, forbidden: refused, survey })
+        Ok(Workloads { began, images, forbidden: self.forbidden(&refused).await?, survey })
     }
-}
 
-/// The resource at this path if listing it was forbidden. Passes on other errors.
-fn forbidden(path: &'static str, listed: anyhow::Result<()>) -> anyhow::Result<Option<&'static str>> {
-    match listed {
-        Err(error) if refusal(&error).is_some_and(|refusal| refusal.code == 403) => Ok(path.rsplit('/').next()),
-        listed => listed.map(|()| None),
+    async fn forbidden(&self, refused: &[&ImageList]) -> anyhow::Result<ForbiddenLists> {
+        self.check_refusals(refused).await?;
+        Ok(ForbiddenLists(refused.iter().map(|list| list.resource).collect()))
     }
 }

@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::anyhow;
 use flotilla_raft::{Command, ProposeError, Registry, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
@@ -14,7 +13,7 @@ use crate::blocking::blocking;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::image::ImageGraph;
-use crate::kubernetes::{Age, Workloads};
+use crate::kubernetes::{Age, ForbiddenLists, MentionedImages, Workloads};
 use crate::reporters::Reporter;
 
 /// How often to check whether something deletes images, so that the permissions in Kubernetes matter.
@@ -32,7 +31,7 @@ pub(crate) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
 /// What this node may not list in Kubernetes, and when it last asked.
 #[derive(Default)]
 pub(super) struct ListPermissions {
-    forbidden: Vec<&'static str>,
+    forbidden: ForbiddenLists,
     asked: Option<Instant>,
 }
 
@@ -68,13 +67,11 @@ impl InUse {
 
     /// Adds the last report of another cluster, as far as its images are here. Blocks.
     fn add_report(&mut self, registry: &Registry, cluster: &Reporter, rules: &ImageRules) -> Result<(), StorageError> {
-        let mut references = HashSet::new();
+        let mut mentioned = MentionedImages::default();
         for entry in registry.reported_images(&cluster.name)? {
-            let name = entry.image.split('@').next().unwrap_or_default();
-            references.extend(entry.digest.map(|digest| format!("{name}@{digest}")));
-            references.insert(entry.image);
+            mentioned.add_container(&entry.image, entry.digest);
         }
-        let reported = Self::of(&references, rules);
+        let reported = Self::of(&mentioned.references, rules);
         for (repository, tag) in reported.tags {
             self.tags.extend(registry.repository_exists(&repository)?.then_some((repository, tag)));
         }
@@ -206,14 +203,22 @@ impl Upkeep {
     async fn own_workloads(&self, age: Age) -> Result<Option<Arc<Workloads>>, CollectError> {
         let Some(kubernetes) = &self.own.kubernetes else { return Ok(None) };
         let found = kubernetes.workloads(age).await.map_err(CollectError::Kubernetes)?;
+        self.note_forbidden(&found.forbidden).map_err(CollectError::Kubernetes)?;
+        Ok(Some(found))
+    }
+
+    /// Remembers what this node may not list, for [`Upkeep::why_running_images_are_unprotected`].
+    ///
+    /// # Errors
+    /// Nothing may be deleted without these lists.
+    fn note_forbidden(&self, forbidden: &ForbiddenLists) -> anyhow::Result<()> {
         // The chart grants these permissions. Elsewhere, an account may only be meant for logins, and disks would fill up if
         // nothing were deleted.
-        if self.own.installation.is_none() {
-            self.own.permissions.lock().forbidden = found.forbidden.clone();
-        } else if !found.forbidden.is_empty() {
-            return Err(CollectError::Kubernetes(anyhow!("this node may not list {}", found.forbidden.join(", "))));
+        if self.own.installation.is_some() {
+            forbidden.check_workloads()?;
         }
-        Ok(Some(found))
+        self.own.permissions.lock().forbidden = forbidden.clone();
+        Ok(())
     }
 
     /// Why this node may delete images that run in Kubernetes; `None` if it does not.
@@ -224,7 +229,7 @@ impl Upkeep {
         if self.own.kubernetes.is_none() {
             return self.config.kubeconfig.as_ref().map(|_| "it could not use its `kubeconfig`".to_owned());
         }
-        let forbidden = self.own.permissions.lock().forbidden.join(", ");
+        let forbidden = self.own.permissions.lock().forbidden.clone();
         (!forbidden.is_empty()).then(|| format!("it may not list {forbidden}"))
     }
 
@@ -232,8 +237,8 @@ impl Upkeep {
     pub(super) async fn check_permissions(self) -> anyhow::Result<()> {
         let is_due = self.own.permissions.lock().asked.is_none_or(|at| at.elapsed() > ASK_EVERY);
         if let Some(kubernetes) = self.own.kubernetes.as_ref().filter(|_| is_due && self.deletes_images()) {
-            let forbidden = kubernetes.forbidden_lists().await?;
-            *self.own.permissions.lock() = ListPermissions { forbidden, asked: Some(Instant::now()) };
+            self.note_forbidden(&kubernetes.forbidden_lists().await?)?;
+            self.own.permissions.lock().asked = Some(Instant::now());
         }
         Ok(())
     }

@@ -123,7 +123,7 @@ impl Upkeep {
         );
         tasks.spawn("scrub", |task| self.clone().scrub_by_itself(task));
         tasks.spawn("suspected files", |task| self.clone().verify_suspected(task));
-        if self.own.kubernetes.is_some() && self.own.installation.is_none() {
+        if self.own.kubernetes.is_some() {
             tasks.every("permissions in Kubernetes", in_use::LOOK_EVERY, self, Self::check_permissions);
         }
     }

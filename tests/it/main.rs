@@ -68,6 +68,7 @@ mod production;
 mod recovery;
 mod reference;
 mod referrers;
+mod refused_lists;
 mod releases;
 mod reporters;
 mod restarts;
