@@ -37,9 +37,19 @@ const STATEMENTS: [&str; 4] = [
 
 /// The images whose attestations have been looked for.
 pub(super) struct Attestations {
-    /// When to look again, with and without signers.
-    due: Cache<(RepositoryName, Digest, bool), Instant>,
+    /// When to look again.
+    due: Cache<PulledManifest, Instant>,
     running: RunningOnce<()>,
+}
+
+/// A manifest, with everything that makes an earlier look at it outdated when it changes.
+#[derive(PartialEq, Eq, Hash, Clone)]
+struct PulledManifest {
+    repository: RepositoryName,
+    digest: Digest,
+    /// The revision at which it was stored. One that was evicted and fetched again has lost its attachments.
+    stored_at: Option<u64>,
+    has_signers: bool,
 }
 
 impl Default for Attestations {
@@ -52,7 +62,13 @@ impl Fetcher {
     /// Begins to fetch the attestations for a manifest that a client pulls: for an index, those of the platforms that are here.
     /// If there are signers, also fetches its signatures.
     pub(super) fn fetch_attestations(&self, cached: &Cached, pulled: Digest) {
-        let key = (cached.repository.clone(), pulled, self.wants_signatures().unwrap_or_default());
+        let record = self.0.consensus.registry().manifest(&cached.repository, &pulled).unwrap_or_default();
+        let key = PulledManifest {
+            repository: cached.repository.clone(),
+            digest: pulled,
+            stored_at: record.map(|record| record.revision),
+            has_signers: self.wants_signatures().unwrap_or_default(),
+        };
         if self.0.attestations.due.get(&key).is_some_and(|due| due > Instant::now()) {
             return;
         }

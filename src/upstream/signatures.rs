@@ -26,8 +26,14 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// The tags under which cosign puts what it signs.
 const SIGNED: [Companion; 2] = [Companion::Signatures, Companion::Attestations];
 
-/// The result of an attempt, and when it ended.
-type Attempt = (Result<(), RemoteError>, Instant);
+/// One search for the signatures of a manifest at its upstream.
+#[derive(Clone)]
+struct Attempt {
+    result: Result<(), RemoteError>,
+    ended: Instant,
+    /// The manifests of the signatures that it has stored.
+    stored: Vec<Digest>,
+}
 
 /// The images whose signatures have been looked for.
 pub(super) struct FetchedSignatures {
@@ -62,7 +68,7 @@ impl Fetcher {
         Ok(!self.0.upkeep.documents().signers(self.0.consensus.registry())?.is_empty())
     }
 
-    /// Asks the upstream for the signatures of a manifest, unless that was done within `fresh_for`.
+    /// Asks the upstream for the signatures of a manifest, unless that was done within `fresh_for` and they are still here.
     pub(super) async fn signatures_of(
         &self,
         cached: &Cached,
@@ -71,8 +77,9 @@ impl Fetcher {
     ) -> Result<(), RemoteError> {
         let key = (cached.repository.clone(), subject);
         let last = self.0.signatures.attempts.get(&key);
-        if let Some((result, ended)) = &last
+        if let Some(Attempt { result, ended, stored }) = &last
             && ended.elapsed() < if result.is_ok() { fresh_for } else { fresh_for.min(RETRY_EVERY) }
+            && self.has_all(cached, stored)?
         {
             return result.clone();
         }
@@ -82,14 +89,35 @@ impl Fetcher {
                 fetcher.forget_referrers(&of, subject);
                 SIGNED.into_iter().filter_map(|kind| kind.tag(&subject)).for_each(|tag| fetcher.forget_tag(&of, tag));
             }
-            let result = fetcher.fetch_all_signatures(&of, subject).await;
-            fetcher.0.signatures.attempts.insert(key, (result.clone(), Instant::now()));
+            let mut stored = Vec::new();
+            let result = fetcher.fetch_all_signatures(&of, subject, &mut stored).await;
+            fetcher
+                .0
+                .signatures
+                .attempts
+                .insert(key, Attempt { result: result.clone(), ended: Instant::now(), stored });
             result
         };
         self.0.signatures.running.start(cached, &subject.to_string(), attempt).await
     }
 
-    async fn fetch_all_signatures(&self, cached: &Cached, subject: Digest) -> Result<(), RemoteError> {
+    /// Whether a repository has all of these manifests. Any node may have evicted them.
+    fn has_all(&self, cached: &Cached, manifests: &[Digest]) -> Result<bool, StorageError> {
+        for digest in manifests {
+            if self.0.consensus.registry().manifest(&cached.repository, digest)?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Adds the manifest of each signature to `stored`, also if others cannot be fetched.
+    async fn fetch_all_signatures(
+        &self,
+        cached: &Cached,
+        subject: Digest,
+        stored: &mut Vec<Digest>,
+    ) -> Result<(), RemoteError> {
         let referrers = self.list(cached, Some(subject)).await;
         let (registry, repository) = (self.0.consensus.registry().clone(), cached.repository.clone());
         let mut digests =
@@ -101,15 +129,17 @@ impl Fetcher {
         let mut result = referrers.error.clone().map_or(Ok(()), Err);
         for reference in tags.chain(digests) {
             match self.fetch_signature(cached, &reference).await {
+                Ok(digest) => stored.push(digest),
                 Err(error) if error.is_missing() => {}
                 Err(error) if error.is_temporary() => return Err(error),
-                fetched => result = result.and(fetched),
+                Err(error) => result = result.and(Err(error)),
             }
         }
         result
     }
 
-    async fn fetch_signature(&self, cached: &Cached, reference: &Reference) -> Result<(), RemoteError> {
+    /// Returns the digest of its manifest.
+    async fn fetch_signature(&self, cached: &Cached, reference: &Reference) -> Result<Digest, RemoteError> {
         let (digest, _) = self.kept(cached, reference).await?;
         let manifest = self.document(cached, &digest).await?;
         let (layers, config) = (signatures_in(&manifest), config_of_signature(&manifest));
@@ -123,6 +153,6 @@ impl Fetcher {
         {
             tracing::debug!(%error, repository = %cached.repository, %digest, "cannot fetch the config of a signature");
         }
-        Ok(())
+        Ok(digest)
     }
 }

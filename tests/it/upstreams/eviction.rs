@@ -3,13 +3,17 @@
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Method, Reply, Way};
+use chaos_tests::cluster::Options;
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
+use chaos_tests::signing::Key;
 use chaos_tests::wait::until_ok;
+use chaos_tests::webhooks::{Hook, pod};
 use serde_json::json;
 
 use super::proxy::Behaviour;
 use super::{pull, settings, with_upstream};
 use crate::fixture::{SOON, has, is_error, want};
+use crate::stand_in::on_registries_with;
 
 #[test]
 fn images_that_were_pulled_longest_ago_make_room_for_others() -> Result<()> {
@@ -135,5 +139,39 @@ fn only_images_below_the_quota_that_is_reached_make_room() -> Result<()> {
         client.manifest("hub/small/app", "mine").await?.expect(&[200])?;
         pull(&client, "hub/small/app", &chosen).await?;
         pull(&client, "hub/wide/pinned", &platform).await
+    })
+}
+
+#[test]
+fn a_signed_image_is_admitted_right_after_its_eviction() -> Result<()> {
+    on_registries_with(Options { nodes: 1, webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
+        let (there, client) = (origin.client(), cluster.client());
+        let key = Key::new()?;
+        let [signed, other] = [(); 2].map(|()| Image::random(&mut rand::rng(), &[600_000]));
+        there.push("app", "signed", &signed, Way::Put).await?;
+        there.push("app", "other", &other, Way::Put).await?;
+        key.sign(&there, "app", &signed.digest).await?;
+        client.apply(&settings(&proxy.url, "").replace("fresh_for: 1s", "fresh_for: 1h")).await?;
+        client.apply("{kind: retention, quotas: [{repositories: 'hub/**', limit: 1MB}]}").await?;
+        client.apply(&key.signer("a")).await?;
+        let rules = "rules: [{images: ['**'], verb: {require: {signed: [a]}}}]";
+        client.apply(&format!("{{kind: policy, name: p, mode: enforce, default: approve, {rules}}}")).await?;
+        let api_server = cluster.api_server()?;
+        let review = async || api_server.call(Hook::Validate, &pod("any", &["hub.example/app:signed"])).await;
+
+        let verdict = review().await?;
+        ensure!(verdict.allowed, "{}", verdict.message);
+        pull(&client, "hub/app", &signed).await?;
+        until_ok(SOON, "the signed image is evicted", async || {
+            client.manifest("hub/app", "other").await?.expect(&[200])?;
+            pull(&client, "hub/app", &other).await?;
+            let stored = client.get("/v2/hub/app/tags/list?stored=true").await?.expect(&[200])?.text();
+            ensure!(!stored.contains("signed"), "{stored}");
+            Ok(())
+        })
+        .await?;
+        let verdict = review().await?;
+        ensure!(verdict.allowed, "{}", verdict.message);
+        Ok(())
     })
 }
