@@ -135,7 +135,7 @@ fn warnings(decision: &Decision) -> Vec<String> {
 /// space.
 fn warning(finding: &Finding) -> String {
     let rule = finding.rule.as_ref().map_or_else(String::new, |rule| format!("/{rule}"));
-    let who = cut(&format!("policy {}{rule}", finding.policy), 47);
+    let who = cut(&format!("{}{rule}", finding.source()), 47);
     let head = format!("{who}: {}: ", finding.reason.in_short());
     let room = WARNING_CHARS.saturating_sub(head.chars().count());
     let place = format!(" ({})", finding.image.field.trim_end_matches(".image"));

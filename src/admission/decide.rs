@@ -40,6 +40,10 @@ pub(crate) trait Facts {
     fn block(&self, _: &Known) -> Result<Option<(Arc<Block>, Blocked)>, StorageError> {
         Ok(None)
     }
+    /// Why a block may concern an image although [`Facts::block`] has found none.
+    fn why_blocks_are_unchecked(&self, _: &Known) -> Option<String> {
+        None
+    }
     /// Whether an image has a signed statement.
     fn proof(&self, _: &Known, _: &Demand, _now_ms: u64) -> Result<Proof, StorageError> {
         Ok(Proof::Missing(None))
@@ -135,7 +139,7 @@ pub(crate) enum Blocked {
 pub(crate) struct Finding {
     pub(crate) effect: Effect,
     pub(crate) image: Image,
-    /// The name of the policy or the block.
+    /// The name of the policy or the block; empty if the finding concerns all blocks.
     pub(crate) policy: String,
     /// The rule that objects; `None` if no rule approves the image.
     pub(crate) rule: Option<String>,
@@ -145,8 +149,11 @@ pub(crate) struct Finding {
 impl Finding {
     /// The document that objects, such as `policy production`.
     pub(crate) fn source(&self) -> String {
-        let kind = if matches!(self.reason, Reason::Blocked(..)) { "block" } else { "policy" };
-        format!("{kind} {}", self.policy)
+        match self.reason {
+            Reason::Blocked(..) => format!("block {}", self.policy),
+            Reason::BlocksUnchecked(_) => "blocks".to_owned(),
+            _ => format!("policy {}", self.policy),
+        }
     }
 }
 
@@ -173,6 +180,8 @@ pub(crate) enum Reason {
     Unsigned(Demand, Option<Cause>),
     /// It is not known whether the image has a signed statement, for this reason.
     Undecided(String),
+    /// It is not known whether the image or one of its platforms is blocked, for this reason.
+    BlocksUnchecked(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -204,6 +213,7 @@ impl Reason {
             Self::Unsigned(demand, _) if demand.kind == APPROVAL => "not signed",
             Self::Unsigned(..) => "not attested",
             Self::Undecided(_) => "signatures unavailable",
+            Self::BlocksUnchecked(_) => "not fully checked",
         }
     }
 }
@@ -246,6 +256,7 @@ impl fmt::Display for Reason {
             Self::Unsigned(demand, None) => write!(out, "it has no {demand}{SEE_EXPLAIN}"),
             Self::Unsigned(demand, Some(cause)) => write!(out, "it has no {demand} ({}){SEE_EXPLAIN}", cause.reason),
             Self::Undecided(reason) => write!(out, "its signatures cannot be checked now: {reason}; try again"),
+            Self::BlocksUnchecked(reason) => write!(out, "it may be blocked or have a blocked platform: {reason}"),
         }
     }
 }
@@ -419,6 +430,14 @@ fn judge_image(
     if digest.is_some() && found.iter().any(lacks_signature) && is_pinned(selected.iter().copied(), subject, Pin::Pods)
     {
         found.retain(|finding| finding.reason != Reason::Unmet(Requirement::Digest));
+    }
+    if block.is_none()
+        && let Ok(known) = &known
+        && let Some(reason) = facts.why_blocks_are_unchecked(known)
+    {
+        // Not a denial, or one block would stop all new images of an upstream that is away.
+        let reason = Reason::BlocksUnchecked(reason);
+        found.insert(Finding { effect: Effect::Warn, image: image.clone(), policy: String::new(), rule: None, reason });
     }
     found.extend(block.map(|(block, how)| Finding {
         effect: Effect::Deny,

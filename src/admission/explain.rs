@@ -53,6 +53,9 @@ pub(crate) struct Explanation {
     /// The block that stops the image, with its reason; missing if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) blocked: Option<String>,
+    /// Why a block may concern the image although none was found; missing if all of the image was checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) blocks_unchecked: Option<String>,
     /// The signed statements that policies demand of the image. If they demand none, a signature by any signer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) demands: Vec<DemandExplanation>,
@@ -208,6 +211,10 @@ fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, pod: &Subject, text: &str) -
         ended_exceptions,
         policies: selected().map(explain_policy).collect(),
         blocked: blocks.first().map(|finding| format!("{}: {}", finding.source(), finding.reason)),
+        blocks_unchecked: findings.iter().find_map(|finding| match &finding.reason {
+            Reason::BlocksUnchecked(reason) => Some(reason.clone()),
+            _ => None,
+        }),
         demands: known
             .as_ref()
             .map_or(Ok(Vec::new()), |known| demands(state, known, known.demands(selected()), now_ms))?,

@@ -23,7 +23,7 @@ use crate::http::memory::Share;
 use crate::oci::Oci;
 use crate::oci::extract::Reference;
 use crate::signatures::search::Files;
-use crate::upstream::Fetcher;
+use crate::upstream::{Fetcher, LookedUp};
 
 /// How many images are looked up at a time.
 const LOOKED_UP_AT_ONCE: usize = 64;
@@ -44,6 +44,8 @@ pub(crate) struct Lookups {
     blocked: HashMap<(RepositoryName, Tag), Digest>,
     /// Why the upstream of a repository did not provide an image.
     failures: HashMap<RepositoryName, String>,
+    /// Why an image may have parts that are not known, by its repository and its tag or digest.
+    unread: HashMap<(RepositoryName, String), String>,
     /// The manifests whose signatures were asked for, with the result.
     asked: Mutex<HashMap<(RepositoryName, Digest), Result<(), String>>>,
     has_fetched: AtomicBool,
@@ -61,6 +63,7 @@ impl Lookups {
             may_fetch: true,
             blocked: HashMap::new(),
             failures: HashMap::new(),
+            unread: HashMap::new(),
             asked: Mutex::default(),
             has_fetched: AtomicBool::new(false),
         }
@@ -130,7 +133,8 @@ impl Lookups {
     /// in the background.
     async fn look_up(&mut self, mut images: Vec<(RepositoryName, String)>, limit: Duration) {
         let mut seen = HashSet::new();
-        images.retain(|image| seen.insert(image.clone()));
+        // An image without an upstream needs no lookup, and must not count as late.
+        images.retain(|image| self.fetcher.is_cached(&image.0).unwrap_or(true) && seen.insert(image.clone()));
         let (fetcher, until) = (self.fetcher.clone(), Instant::now() + limit);
         let fetched = stream::iter(images).map(|(repository, reference)| {
             let fetcher = fetcher.clone();
@@ -145,20 +149,37 @@ impl Lookups {
         });
         let fetched: Vec<_> = fetched.buffer_unordered(LOOKED_UP_AT_ONCE).collect().await;
         for (result, repository, reference) in fetched {
-            match result {
-                Some(Ok(blocked)) => {
-                    self.blocked.extend(reference.parse().ok().map(|tag| (repository, tag)).zip(blocked))
+            let unread = match result {
+                Some(Ok(LookedUp { blocked, unread })) => {
+                    self.blocked.extend(reference.parse().ok().map(|tag| (repository.clone(), tag)).zip(blocked));
+                    unread
                 }
-                Some(Err(error)) if error.is_missing() => {}
-                Some(Err(error)) => drop(self.failures.insert(repository, error.to_string())),
-                None => drop(self.failures.insert(repository, LATE.to_owned())),
-            }
+                Some(Err(error)) if error.is_missing() => None,
+                Some(Err(error)) => {
+                    self.failures.insert(repository.clone(), error.to_string());
+                    Some(error.to_string())
+                }
+                None => {
+                    self.failures.insert(repository.clone(), LATE.to_owned());
+                    Some("its upstream did not answer in time".to_owned())
+                }
+            };
+            match unread {
+                Some(reason) => self.unread.insert((repository, reference), reason),
+                // An earlier attempt may have failed.
+                None => self.unread.remove(&(repository, reference)),
+            };
         }
     }
 
     /// The manifest of a tag that is not here because it is blocked. A machine would get it from the upstream instead.
     pub(super) fn blocked_at_upstream(&self, repository: &RepositoryName, tag: &Tag) -> Option<Digest> {
         self.blocked.get(&(repository.clone(), tag.clone())).copied()
+    }
+
+    /// Why the manifest of an image, or an index inside it, could not be read from its upstream.
+    pub(super) fn unread(&self, repository: &RepositoryName, image: &ImageReference) -> Option<String> {
+        self.unread.get(&(repository.clone(), Reference::of(image)?.to_string())).cloned()
     }
 
     /// Why the upstream of a repository did not provide an image, if it failed.

@@ -206,6 +206,13 @@ impl Facts for AsOf<'_> {
         Ok(self.earlier_block(image)?.map(|block| (block, how)))
     }
 
+    fn why_blocks_are_unchecked(&self, image: &Known) -> Option<String> {
+        if self.documents.blocks.all.is_empty() {
+            return None;
+        }
+        self.lookups.unread(image.repository.as_ref()?, &image.reference)
+    }
+
     fn proof(&self, image: &Known, demand: &Demand, now_ms: u64) -> Result<Proof, StorageError> {
         let (signers, mut unread, mut objection) = (self.signers_of(demand), None, None::<Cause>);
         let notice = if self.looks_ahead.get() { demand.notice() } else { Duration::ZERO };

@@ -14,7 +14,7 @@ use super::{COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
 use crate::blocking::blocking;
 use crate::http::error::{Code, HttpError};
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
-use crate::image::Manifest;
+use crate::image::{Manifest, is_index};
 use crate::oci::extract::Reference;
 use crate::oci::manifest_document::{ManifestDocument, ManifestSource};
 use crate::oci::manifests::{self, Origin};
@@ -66,6 +66,11 @@ pub(super) struct Unkept {
 }
 
 impl Unkept {
+    /// Whether it lists other manifests.
+    pub(super) fn is_index(&self) -> bool {
+        is_index(&self.media_type)
+    }
+
     pub(super) fn into_response(self) -> HttpResponse {
         let digest = (DOCKER_CONTENT_DIGEST, checked(self.digest));
         HttpResponse::Ok().content_type(self.media_type).insert_header(digest).body(self.body)

@@ -98,6 +98,15 @@ struct FetcherInner {
     arrivals: Mutex<HashMap<(RepositoryName, Digest), Arrival>>,
 }
 
+/// What a review has to know about an image of an upstream, besides what is stored of it.
+#[derive(Default)]
+pub(crate) struct LookedUp {
+    /// The digest of its manifest, if that is blocked and not stored.
+    pub(crate) blocked: Option<Digest>,
+    /// Why one of its indexes is not stored, so that a blocked manifest in it would be missed.
+    pub(crate) unread: Option<String>,
+}
+
 /// A repository that belongs to an upstream.
 #[derive(Clone)]
 struct Cached {
@@ -164,23 +173,25 @@ impl Fetcher {
         self.0.upstreams.all(self.0.consensus.registry()).is_ok_and(|upstreams| !upstreams.is_empty())
     }
 
-    /// Fetches a manifest that is not here yet, if its repository has an upstream. Returns its digest if it is
-    /// blocked and not stored.
+    /// Fetches a manifest that is not here yet, if its repository has an upstream, and the indexes in it that a review needs.
     ///
     /// # Errors
     /// Those of the upstream.
-    pub(crate) async fn look_up(
-        &self,
-        repository: &RepositoryName,
-        reference: &str,
-    ) -> Result<Option<Digest>, RemoteError> {
-        let Some(cached) = self.cached(repository)? else { return Ok(None) };
+    pub(crate) async fn look_up(&self, repository: &RepositoryName, reference: &str) -> Result<LookedUp, RemoteError> {
+        let Some(cached) = self.cached(repository)? else { return Ok(LookedUp::default()) };
         let found = self.manifest(&cached, reference).await?;
-        match found.unkept {
-            // The node that fetched it may have had no quorum, and so not know the block.
-            Some(unkept) => Ok(self.0.consensus.registry().blocked_by(&unkept.digest)?.map(|_| unkept.digest)),
-            None => self.store_nested_indexes(&cached, reference).await.map(|()| found.blocked),
+        let Some(unkept) = found.unkept else {
+            return Ok(LookedUp {
+                blocked: found.blocked,
+                unread: self.store_nested_indexes(&cached, reference).await?,
+            });
+        };
+        // The node that fetched it may have had no quorum, and so not know the block.
+        if self.0.consensus.registry().blocked_by(&unkept.digest)?.is_some() {
+            return Ok(LookedUp { blocked: Some(unkept.digest), unread: None });
         }
+        let unread = unkept.is_index().then(|| "there is no room or no quorum to store its index".to_owned());
+        Ok(LookedUp { blocked: None, unread })
     }
 
     /// Whether a repository holds the images of an upstream.

@@ -1,5 +1,7 @@
 //! Whole images, for operators and reviews: stores one before any client asks for it, or finds out what it consists of.
 
+use std::collections::HashSet;
+
 use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::Digest;
 
@@ -17,11 +19,16 @@ const NESTED_MAX: usize = 16;
 
 impl Fetcher {
     /// Stores the indexes inside an image that is here, if there are blocks. Otherwise, a review would not see a blocked
-    /// manifest in one of them.
-    pub(super) async fn store_nested_indexes(&self, cached: &Cached, reference: &str) -> Result<(), RemoteError> {
+    /// manifest in one of them. Returns why one of them could not be read, if that is so.
+    pub(super) async fn store_nested_indexes(
+        &self,
+        cached: &Cached,
+        reference: &str,
+    ) -> Result<Option<String>, RemoteError> {
         let (consensus, registry) = (&self.0.consensus, self.0.consensus.registry());
+        // Without a quorum, the review has a warning anyway.
         if registry.kind_revision("block")? == 0 || !consensus.quorum_reachable() {
-            return Ok(());
+            return Ok(None);
         }
         // Another node may have stored it a moment ago.
         let _ = consensus.read_barrier().await;
@@ -30,19 +37,30 @@ impl Fetcher {
             Ok(Reference::Tag(tag)) => registry.tag(&cached.repository, &tag)?.map(|record| record.digest),
             Err(_) => None,
         });
+        let mut asked = HashSet::new();
+        let mut unread = None;
         while let Some(digest) = descent.next() {
             if registry.manifest(&cached.repository, &digest)?.is_none_or(|record| record.manifests.is_empty()) {
                 continue;
             }
             let index = self.document(cached, &digest).await?;
-            for entry in index.manifests.iter().filter(|entry| entry.is_nested_index()).take(NESTED_MAX) {
-                // One that is blocked or gone must not hide the others.
-                if descent.added() <= NESTED_MAX && self.kept(cached, &Reference::Digest(entry.digest)).await.is_ok() {
-                    descent.add([entry.digest]);
+            for entry in index.manifests.iter().filter(|entry| entry.is_nested_index()) {
+                if !asked.insert(entry.digest) {
+                    continue;
+                }
+                if asked.len() > NESTED_MAX {
+                    return Ok(Some(format!("it has more than {NESTED_MAX} nested indexes")));
+                }
+                // One that cannot be read must not hide the others.
+                match self.kept(cached, &Reference::Digest(entry.digest)).await {
+                    Ok(_) => descent.add([entry.digest]),
+                    // Nobody can pull what is gone, and a blocked index is denied.
+                    Err(error) if error.is_missing() || registry.blocked_by(&entry.digest)?.is_some() => {}
+                    Err(error) => unread = Some(error.to_string()),
                 }
             }
         }
-        Ok(())
+        Ok(unread)
     }
 
     /// Stores an image with all layers of these platforms, and its signatures. Does nothing if its repository has no upstream.

@@ -7,7 +7,9 @@ use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST};
 use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
 
-use crate::fixture::{SOON, add, command, on_cluster_with, push_index, push_index_of, push_small, succeeds, want};
+use crate::fixture::{
+    SOON, ZEROS, add, command, on_cluster_with, push_index, push_index_of, push_small, succeeds, want,
+};
 use crate::stand_in::{on_registries_with, status};
 use crate::upstreams::settings;
 
@@ -291,4 +293,49 @@ fn the_webhooks_only_answer_the_callers_that_are_named() -> Result<()> {
         )?;
     }
     Ok(())
+}
+
+#[test]
+fn a_review_warns_if_it_could_not_read_an_index_that_may_have_a_blocked_platform() -> Result<()> {
+    on_registries_with(single(), async |origin, proxy, cluster| {
+        cluster.client().apply(&settings(&proxy.url, NAMES)).await?;
+        let there = origin.client();
+        let (image, _) = push_small(origin, "app", "image").await?;
+        let mut inner = Vec::new();
+        for number in 0..17 {
+            inner.push(push_index_of(&there, "app", "inner", &[(&image.digest, &format!("arch{number}"))]).await?);
+        }
+        let entries: Vec<_> = inner.iter().map(|digest| (digest.as_str(), "")).collect();
+        push_index_of(&there, "app", "most", &entries[..16]).await?;
+        push_index_of(&there, "app", "too-many", &entries).await?;
+        push_index_of(&there, "app", "failing", &entries[16..]).await?;
+        let failing = inner[16].clone();
+        proxy.now(move |request| {
+            if request.path().ends_with(&failing) || request.path().ends_with("/away") { status(500) } else { None }
+        });
+        let api_server = cluster.api_server()?;
+        let review =
+            async |tag: &str| api_server.call(Hook::Validate, &pod("any", &[&format!("hub.example/app:{tag}")])).await;
+        ensure!(review("failing").await?.warnings.is_empty(), "nothing is blocked");
+
+        block(cluster, ZEROS).await?;
+        until_ok(SOON, "all indexes are read in time", async || {
+            let verdict = review("most").await?;
+            ensure!(verdict.allowed && verdict.warnings.is_empty(), "{verdict:?}");
+            Ok(())
+        })
+        .await?;
+        for (tag, reason) in [("too-many", "more than 16 nested indexes"), ("failing", "500"), ("away", "500")] {
+            until_ok(SOON, "the review says why", async || {
+                let verdict = review(tag).await?;
+                ensure!(verdict.allowed && verdict.warnings.concat().contains("not fully checked"), "{verdict:?}");
+                ensure!(verdict.annotations.to_string().contains(reason), "{verdict:?}");
+                Ok(())
+            })
+            .await?;
+        }
+        let said = succeeds(cluster, &["policy", "explain", "hub.example/app:too-many"]).await?;
+        ensure!(said.contains("it may be blocked"), "{said}");
+        Ok(())
+    })
 }

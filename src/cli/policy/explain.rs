@@ -72,6 +72,9 @@ impl Explain {
         if explanation.stale {
             lines.push("  the node has no quorum, so its data may be stale".to_owned());
         }
+        if let Some(reason) = &explanation.blocks_unchecked {
+            lines.push(format!("  it may be blocked or have a blocked platform: {reason}"));
+        }
         if policies.is_empty() {
             lines.push(format!("  no policy applies to namespace {}", self.namespace));
         }
