@@ -129,7 +129,7 @@ impl Node {
             problems: Problems::default(),
             settings: MemberSettings::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
-            hooks: Hooks::new(consensus.clone(), documents.clone(), config.clone()),
+            hooks: Hooks::new(consensus.clone(), blobs.peers().clone(), documents.clone(), config.clone()),
             follows: Follows::new(blobs.clone(), oci.clone(), upkeep.clone()),
             peers: blobs.peers().clone(),
             config,

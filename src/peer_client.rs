@@ -244,6 +244,15 @@ impl PeerClient {
         self.read(peer, "/reporters", limit).await
     }
 
+    /// The workers of the leader that keep failing. Releases before 0.15 answer 404.
+    pub(crate) async fn worker_failures<T: DeserializeOwned>(
+        &self,
+        leader: &Member,
+        limit: Duration,
+    ) -> Result<T, PeerError> {
+        self.read(leader, "/worker-failures", limit).await
+    }
+
     /// The problems and tasks of the peer. Releases before 0.12.1 answer 404.
     pub(crate) async fn health<T: DeserializeOwned>(
         &self,

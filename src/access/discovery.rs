@@ -3,11 +3,14 @@
 use anyhow::{Context as _, ensure};
 use http_body_util::{BodyExt as _, Limited};
 use jsonwebtoken::jwk::JwkSet;
+use reqwest::ClientBuilder;
+use reqwest::redirect::Policy;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::documents::authorities;
 use crate::documents::issuer::{is_safe, same_url};
+use crate::outgoing;
 
 /// The maximum size of an issuer's response, in bytes.
 const RESPONSE_MAX: usize = 256 << 10;
@@ -43,15 +46,10 @@ struct Discovered {
 pub(super) async fn discover(url: &str, ca: Option<&str>) -> anyhow::Result<(JwkSet, OpenId)> {
     // A client for each attempt, so that new certificate authorities on this machine are trusted. Redirects could lead to
     // an address without HTTPS.
-    let http = reqwest::Client::builder()
-        .redirect(reqwest::redirect::Policy::none())
-        .tls_certs_merge(authorities::certificates(ca)?)
-        // A code can only be sent once, so never on a connection that the issuer may just be closing.
-        .pool_max_idle_per_host(0)
-        // Some firewalls refuse requests without one.
-        .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")));
-    // This reads the authorities of the system.
-    let http = tokio::task::spawn_blocking(|| http.build()).await??;
+    let authorities = authorities::certificates(ca)?;
+    // A code can only be sent once, so never on a connection that the issuer may just be closing.
+    let configure = |builder: ClientBuilder| builder.redirect(Policy::none()).pool_max_idle_per_host(0);
+    let http = tokio::task::spawn_blocking(move || outgoing::client(authorities, configure)).await??;
     let address = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
     let found: Discovered = get(&http, &address).await?;
     ensure!(same_url(&found.issuer, url), "{address} belongs to the issuer {}", found.issuer);

@@ -272,7 +272,7 @@ impl Unreachable {
     fn because(error: &anyhow::Error) -> Self {
         let cause = |error: &reqwest::Error| match error.status() {
             Some(status) => format!("status {status}"),
-            None => ConnectionFailure::of(error).to_string(),
+            None => crate::outgoing::explain(&ConnectionFailure::of(error)),
         };
         Self(error.chain().find_map(|error| error.downcast_ref()).map(cause))
     }

@@ -24,6 +24,7 @@ use super::output::{complain, say_answer};
 use super::password::UserOption;
 use crate::access::token::operator_proof;
 use crate::http::guard::{FLOTILLA_CLUSTER, FLOTILLA_NOT_READY};
+use crate::outgoing;
 use crate::secret;
 use crate::timestamp::now;
 use crate::values::pem::{self, Pem};
@@ -281,30 +282,34 @@ impl Node {
         if let Some(client) = self.learned.clients.lock().get(url) {
             return Ok(client.clone());
         }
-        let client = self.client_for(url)?.connect_timeout(CONNECT_LIMIT).build()?;
+        let client = self.client_for(url, |builder| builder.connect_timeout(CONNECT_LIMIT))?;
         self.learned.clients.lock().insert(url.clone(), client.clone());
         Ok(client)
     }
 
-    /// A client that trusts the certificate of the node with this URL. Reads a file.
+    /// A client that trusts the certificate of the node with this URL, with the settings that `configure` makes. Reads files.
     ///
     /// # Errors
     /// The certificate authority cannot be read.
-    pub(super) fn client_for(&self, url: &Url) -> anyhow::Result<ClientBuilder> {
-        let client = Client::builder();
-        // A proxy would connect to its own machine instead of this one.
-        let client = if is_loopback(url) { client.no_proxy() } else { client };
+    pub(super) fn client_for(
+        &self,
+        url: &Url,
+        configure: impl Fn(ClientBuilder) -> ClientBuilder,
+    ) -> anyhow::Result<Client> {
         let authority = match (&self.node_ca, self.secret_file()) {
-            _ if url.scheme() == "http" => return Ok(client),
+            _ if url.scheme() == "http" => Vec::new(),
             (Some(file), _) => pem::certificates(file)?,
             (None, Some(file)) => Pem::parse(secret::read(file)?.authority.as_bytes())?.certificates()?,
             (None, None) => match self.remembered(url).and_then(|registry| registry.ca.as_ref()) {
                 Some(authority) => Pem::parse(authority.as_bytes())?.certificates()?,
-                None => return Ok(client),
+                None => Vec::new(),
             },
         };
         let authority = authority.iter().map(|found| Certificate::from_der(found)).collect::<Result<Vec<_>, _>>()?;
-        Ok(client.tls_certs_merge(authority))
+        // A proxy would connect to its own machine instead of this one.
+        Ok(outgoing::client(authority, |builder| {
+            configure(if is_loopback(url) { builder.no_proxy() } else { builder })
+        })?)
     }
 
     /// Sends a request for the first node to each node until one answers. A request with a stream as its body can only
@@ -443,7 +448,7 @@ fn cause(error: &reqwest::Error) -> String {
         ConnectionFailure::Handshake(_) => ": if this is the peer port, use the port of `listen`",
         _ => "",
     };
-    format!("{failure}{advice}")
+    format!("{}{advice}", outgoing::explain(&failure))
 }
 
 /// The path in a `Link` header with `rel="next"`.

@@ -11,7 +11,8 @@ use flotilla_raft::follow::SourcePosition;
 use flotilla_raft::network::ConnectionFailure;
 use flotilla_storage::Digest;
 use reqwest::header::RANGE;
-use reqwest::{RequestBuilder, Response, StatusCode};
+use reqwest::redirect::Policy;
+use reqwest::{ClientBuilder, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
@@ -20,7 +21,7 @@ use super::protocol::{FollowerQuery, SiteInfo};
 use crate::blocking::blocking;
 use crate::documents::authorities;
 use crate::documents::follow::Follow;
-use crate::hooks::NoLinkLocal;
+use crate::outgoing::{self, NoLinkLocal};
 use crate::values::{lenient, text};
 
 /// How long a connection may take to open, and how long it may be silent.
@@ -45,24 +46,19 @@ pub(super) struct SiteLink {
 
 impl SiteLink {
     /// # Errors
-    /// The authorities of the system cannot be read.
+    /// The `ca` of the document is invalid.
     pub(super) async fn new(follow: Arc<Follow>, own: Uuid, secrets_dir: &Path) -> anyhow::Result<Self> {
-        let http = reqwest::Client::builder()
-            .redirect(reqwest::redirect::Policy::none())
-            .dns_resolver(Arc::new(NoLinkLocal))
-            .tls_certs_merge(authorities::certificates(follow.ca.as_deref())?)
-            .connect_timeout(CONNECT_LIMIT)
-            .read_timeout(SILENCE_LIMIT)
-            .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")));
+        let authorities = authorities::certificates(follow.ca.as_deref())?;
+        let configure = |builder: ClientBuilder| {
+            builder
+                .redirect(Policy::none())
+                .dns_resolver(Arc::new(NoLinkLocal))
+                .connect_timeout(CONNECT_LIMIT)
+                .read_timeout(SILENCE_LIMIT)
+        };
+        let http = blocking(move || outgoing::client(authorities, configure)).await??;
         let credentials = follow.credentials_file.as_ref().map(|name| secrets_dir.join("follow").join(name));
-        Ok(Self {
-            follow,
-            own,
-            source: None,
-            credentials,
-            http: blocking(|| http.build()).await??,
-            turn: AtomicUsize::new(0),
-        })
+        Ok(Self { follow, own, source: None, credentials, http, turn: AtomicUsize::new(0) })
     }
 
     /// Describes the other site, whose history must include the `known` position.
@@ -124,7 +120,10 @@ impl SiteLink {
                 },
                 Err(error) => match ConnectionFailure::of(&error.without_url()) {
                     failure @ ConnectionFailure::UnknownAuthority => {
-                        format!("{site}: {failure}; put what `flotilla ca` prints there into `ca`")
+                        format!(
+                            "{site}: {}; put what `flotilla ca` prints there into `ca`",
+                            outgoing::explain(&failure)
+                        )
                     }
                     failure => format!("{site}: {failure}"),
                 },

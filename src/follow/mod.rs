@@ -19,34 +19,28 @@ mod status;
 mod sweep;
 mod switch;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_raft::command::{FollowAction, FollowCommand};
 use flotilla_raft::follow::FollowRecord;
-use flotilla_raft::{Answer, Command, Consensus, DocumentName, Task, Tasks, WholeState as _, actor};
+use flotilla_raft::{Answer, Command, Consensus, DocumentName, Tasks, WholeState as _};
 use flotilla_storage::StorageError;
-use tokio::task::JoinSet;
 use uuid::Uuid;
 
 use crate::blobs::Blobs;
-use crate::blocking::blocking;
 use crate::documents::follow::Follow;
 use crate::documents::in_force::Versioned;
 use crate::oci::Oci;
+use crate::supervisor::Supervisor;
 use crate::upkeep::Upkeep;
 use error::FollowError;
-use follower::Transfers;
 use link::SiteLink;
 use offer::Offer;
+use run::SiteWorker;
 pub(crate) use status::{FollowState, FollowStatus};
 pub(crate) use switch::OnlyHere;
-
-/// A node looks at the documents, and whether it leads, after each log entry: at most and at least this often.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
-const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 
 /// How long a new document waits for the other site, before its repositories become read-only.
 const FIRST_ANSWER_WITHIN: Duration = Duration::from_secs(4);
@@ -61,6 +55,7 @@ pub(crate) struct Follows {
     blobs: Blobs,
     oci: Arc<Oci>,
     upkeep: Upkeep,
+    supervisor: Supervisor,
 }
 
 /// A `follow` document, and its state once it has taken effect.
@@ -73,37 +68,22 @@ struct Declared {
 impl Follows {
     /// Nothing is copied until [`Follows::start`].
     pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, upkeep: Upkeep) -> Self {
-        Self { consensus: blobs.consensus().clone(), blobs, oci, upkeep }
+        let consensus = blobs.consensus().clone();
+        let supervisor = Supervisor::new(consensus.clone(), blobs.peers().clone());
+        Self { consensus, blobs, oci, upkeep, supervisor }
     }
 
     /// Starts the task that follows while this node leads.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        tasks.spawn("other sites", |task| self.clone().keep_running(task));
+        let this = self.clone();
+        self.supervisor.start(tasks, "other sites", move || {
+            Ok(this.declared()?.into_iter().map(|declared| SiteWorker { site: this.clone(), declared }).collect())
+        });
     }
 
-    async fn keep_running(self, task: Task) {
-        // With the revisions of the document and of its role. Dropping a set ends its task.
-        let mut running: BTreeMap<DocumentName, ([u64; 2], JoinSet<()>, Transfers)> = BTreeMap::new();
-        loop {
-            let (applied, this) = (self.consensus.applied_index(), self.clone());
-            let leads = self.consensus.leader() == Some(self.consensus.node_id());
-            let wanted = if leads { blocking(move || this.declared()).await.flatten() } else { Ok(Vec::new()) };
-            task.report(wanted.map(|wanted| {
-                running.retain(|name, _| wanted.iter().any(|declared| declared.name == *name));
-                for Declared { name, follow, record } in wanted {
-                    let revisions = [follow.revision, record.map_or(0, |record| record.since)];
-                    let (known, work, transfers) = running.entry(name.clone()).or_default();
-                    // It only ends by a panic, which is reported like any other.
-                    if *known != revisions || work.try_join_next().is_some() {
-                        (*known, *work) = (revisions, JoinSet::new());
-                        let actor = format!("follow:{}", name.name()).into();
-                        work.spawn(actor::on_behalf_of(actor, self.clone().run(name, follow, transfers.clone())));
-                    }
-                }
-            }));
-            tokio::time::sleep(LOOK_EVERY_MIN).await;
-            self.consensus.wait_applied(applied + 1, LOOK_EVERY_MAX).await;
-        }
+    /// Knows for which documents the work cannot begin.
+    pub(crate) fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     /// Blocks.

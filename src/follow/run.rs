@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flotilla_raft::command::FollowAction;
 use flotilla_raft::follow::{FollowLag, FollowRecord, FollowRole, SourcePosition};
-use flotilla_raft::{DocumentName, WholeState as _};
+use flotilla_raft::{DocumentName, WholeState as _, actor};
 use tokio::time::{sleep, timeout};
 
 use super::advance::Advance;
@@ -12,15 +12,16 @@ use super::error::FollowError;
 use super::follower::{Duty, Follower, Transfers};
 use super::link::SiteLink;
 use super::protocol::{SiteInfo, SourceChanges};
-use super::{FIRST_ANSWER_WITHIN, Follows};
+use super::{Declared, FIRST_ANSWER_WITHIN, Follows};
 use crate::blocking::blocking;
 use crate::documents::follow::Follow;
 use crate::documents::in_force::Versioned;
+use crate::supervisor::Worker;
 
-/// The pause before the work begins again, and between the questions of a site that hands over.
+/// The pause between the questions of a site that hands over.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The same after a failure, and while the backlog is full.
+/// The pause between requests for changes while the source would answer at once.
 const LONG_PAUSE: Duration = Duration::from_secs(2);
 
 /// How often a site that leads asks what the other one does.
@@ -33,20 +34,41 @@ const CONTACT_EVERY_MS: u64 = 9000;
 /// The revisions at which documents had last changed there and here when they were copied.
 type CopiedAt = Option<(u64, u64)>;
 
-impl Follows {
-    /// Runs until it is dropped, which happens when the document or its role changes.
-    pub(super) async fn run(self, name: DocumentName, follow: Versioned<Follow>, transfers: Transfers) {
-        loop {
-            match self.run_once(&name, &follow, &transfers).await {
-                Ok(()) => sleep(PAUSE).await,
-                Err(error) => {
-                    tracing::info!(follow = name.name(), reason = %error, "a follower starts again");
-                    sleep(LONG_PAUSE).await;
-                }
-            }
-        }
+/// The work for one document in one role.
+pub(super) struct SiteWorker {
+    pub(super) site: Follows,
+    pub(super) declared: Declared,
+}
+
+/// The revisions at which a document and its role last changed.
+#[derive(PartialEq)]
+pub(super) struct RoleVersion {
+    document: u64,
+    role: Option<u64>,
+}
+
+impl Worker for SiteWorker {
+    const KIND: &'static str = "follow";
+    type Version = RoleVersion;
+    type Kept = Transfers;
+
+    fn document(&self) -> &DocumentName {
+        &self.declared.name
     }
 
+    fn version(&self) -> RoleVersion {
+        let Declared { follow, record, .. } = &self.declared;
+        RoleVersion { document: follow.revision, role: record.as_ref().map(|record| record.since) }
+    }
+
+    async fn work(&mut self, transfers: &Transfers) -> anyhow::Result<()> {
+        let Declared { name, follow, .. } = &self.declared;
+        let actor = format!("follow:{}", name.name()).into();
+        Ok(actor::on_behalf_of(actor, self.site.run_once(name, follow, transfers)).await?)
+    }
+}
+
+impl Follows {
     async fn run_once(
         &self,
         name: &DocumentName,

@@ -1,4 +1,4 @@
-//! Where a follower is. Every node shows the same, because it is part of the state.
+//! Where a follower is. Every node shows the same, from the state and from what the supervisor says.
 
 use std::time::Duration;
 
@@ -12,8 +12,9 @@ use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Follows;
+use super::{Declared, Follows};
 use crate::problems::{Problem, ProblemKind};
+use crate::supervisor::WorkerFailure;
 use crate::timestamp::{duration, rfc3339};
 
 /// After this long without a recorded answer, a follower no longer counts as up to date, in milliseconds.
@@ -92,6 +93,27 @@ impl FollowStatus {
         }
     }
 
+    /// The status of a document that has not taken effect since `since_ms`.
+    fn pending(name: &str, since_ms: u64, now_ms: u64) -> Self {
+        Self {
+            name: name.to_owned(),
+            state: FollowState::Comparing,
+            revision: None,
+            complete_revision: None,
+            is_behind: true,
+            lag_seconds: now_ms.saturating_sub(since_ms) / 1000,
+            lag_bytes: 0,
+            last_contact: None,
+            error: None,
+        }
+    }
+
+    /// Adds that its worker keeps failing, and so has not kept the rest up to date.
+    fn failing(self, failure: WorkerFailure, now_ms: u64) -> Self {
+        let lag_seconds = self.lag_seconds.max(now_ms.saturating_sub(failure.since_ms) / 1000);
+        Self { is_behind: true, lag_seconds, error: Some(failure.reason), ..self }
+    }
+
     /// Its name, state, revision, lag and error, for people.
     pub(crate) fn cells(&self) -> [String; 5] {
         let state = serde_json::json!(self.state).as_str().unwrap_or_default().to_owned();
@@ -156,7 +178,19 @@ impl Follows {
     /// # Errors
     /// Damaged data.
     pub(crate) fn statuses(&self) -> Result<Vec<FollowStatus>, StorageError> {
-        self.declared()?.iter().filter_map(|it| it.record.as_ref()).map(|record| self.status(record)).collect()
+        self.declared()?.iter().map(|declared| self.status_of_document(declared)).collect()
+    }
+
+    fn status_of_document(&self, declared: &Declared) -> Result<FollowStatus, StorageError> {
+        let now_ms = self.consensus.now_ms();
+        let status = match &declared.record {
+            Some(record) => self.status(record)?,
+            None => FollowStatus::pending(declared.name.name(), declared.follow.since_ms, now_ms),
+        };
+        Ok(match self.supervisor.failure(&declared.name) {
+            Some(failure) => status.failing(failure, now_ms),
+            None => status,
+        })
     }
 
     /// The problems of all of them. Blocks.
@@ -164,9 +198,28 @@ impl Follows {
     /// # Errors
     /// Damaged data.
     pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
-        let problem =
-            |record: &FollowRecord| self.status(record).map(|status| status.problem(&record.role)).transpose();
-        self.consensus.registry().follows()?.iter().filter_map(problem).collect()
+        let mut problems = Vec::new();
+        for record in self.consensus.registry().follows()? {
+            problems.extend(self.status(&record)?.problem(&record.role));
+        }
+        for declared in self.declared()? {
+            let name = &declared.name;
+            if declared.record.is_some() && self.supervisor.failure(name).is_none() {
+                continue;
+            }
+            let status = self.status_of_document(&declared)?;
+            if status.lag_seconds < FAILS_AFTER {
+                continue;
+            }
+            let reason = status.error.as_deref().unwrap_or("it has not taken effect");
+            let remedy = "Fix the cause, or correct the document. The leader keeps trying";
+            let problem =
+                Problem::new(ProblemKind::FollowBehind, name.name(), format!("{name} cannot run: {reason}"), remedy);
+            // This is why it is behind.
+            problems.retain(|other| other.key() != problem.key());
+            problems.push(problem);
+        }
+        Ok(problems)
     }
 
     /// Registers the revision and the lag of each. Blocks.

@@ -96,7 +96,7 @@ impl Follows {
                 Some(FollowRole::Following | FollowRole::HandingOver) => return None,
             }
         }
-        Some("it has not taken effect yet: see `flotilla follow status`, and the log of the leader".to_owned())
+        Some("it has not taken effect yet: see `flotilla follow status`".to_owned())
     }
 
     /// A warning for each document that is a copy, for somebody who changes it here. Blocks.

@@ -17,6 +17,8 @@ use super::formats::Notification;
 use super::sender::{Sender, Undelivered};
 use crate::blocking::blocking;
 use crate::documents::hook::Hook;
+use crate::documents::in_force::Versioned;
+use crate::supervisor::Worker;
 use crate::timestamp::duration;
 
 /// The pauses after failures double from the first of these to the second.
@@ -43,6 +45,8 @@ pub(super) struct Delivery {
     hooks: Hooks,
     name: DocumentName,
     hook: Arc<Hook>,
+    /// The revision of the hook's document.
+    revision: u64,
     /// Ahead of the stored one.
     cursor: Cursor,
     save_at: Option<Instant>,
@@ -51,16 +55,36 @@ pub(super) struct Delivery {
     retry_at: Instant,
 }
 
+impl Worker for Delivery {
+    const KIND: &'static str = "hook";
+    type Version = u64;
+    type Kept = ();
+
+    fn document(&self) -> &DocumentName {
+        &self.name
+    }
+
+    fn version(&self) -> u64 {
+        self.revision
+    }
+
+    async fn work(&mut self, (): &()) -> anyhow::Result<()> {
+        self.deliver().await
+    }
+}
+
 impl Delivery {
-    /// Runs until it is dropped.
-    pub(super) async fn run(hooks: Hooks, name: DocumentName, hook: Arc<Hook>) {
-        let (cursor, retry_at) = (Cursor::at(Place::default()), Instant::now());
-        let mut delivery = Self { hooks, name, hook, cursor, save_at: None, pause: PAUSE_MIN, retry_at };
-        loop {
-            if let Err(error) = delivery.deliver().await {
-                tracing::warn!(hook = delivery.hook.name, error = format!("{error:#}"), "a hook has to start again");
-            }
-            sleep(PAUSE_MAX).await;
+    /// It reads its cursor when it begins to work.
+    pub(super) fn new(hooks: Hooks, name: DocumentName, hook: Versioned<Hook>) -> Self {
+        Self {
+            hooks,
+            name,
+            hook: hook.content,
+            revision: hook.revision,
+            cursor: Cursor::at(Place::default()),
+            save_at: None,
+            pause: PAUSE_MIN,
+            retry_at: Instant::now(),
         }
     }
 

@@ -9,36 +9,30 @@ mod formats;
 mod sender;
 mod status;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_raft::{Consensus, Cursor, DocumentName, Place, Task, Tasks, WholeState as _};
+use flotilla_raft::{Consensus, Cursor, DocumentName, Place, Tasks, WholeState as _};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 use uuid::Uuid;
 
 use crate::blocking::blocking;
 use crate::config::Config;
 use crate::documents::hook::{EventType, Hook};
 use crate::documents::in_force::InForce;
+use crate::peer_client::PeerClient;
 use crate::problems::Problem;
+use crate::supervisor::Supervisor;
 use crate::timestamp::now;
 use delivery::Delivery;
 use events::{About, HookEvent};
 use formats::Notification;
-pub(crate) use sender::NoLinkLocal;
 use sender::Sender;
 pub(crate) use status::HookStatus;
-
-/// A node looks for new hooks, and whether it leads, after each log entry: at most and at least this often.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(100);
-const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 
 /// The hooks of the cluster, on one node. Cheap to clone.
 #[derive(Clone)]
@@ -46,6 +40,7 @@ pub(crate) struct Hooks {
     consensus: Consensus,
     documents: InForce,
     config: Arc<Config>,
+    supervisor: Supervisor,
     /// All hooks together read the state on one thread, however many there are.
     reading: Arc<Semaphore>,
 }
@@ -65,39 +60,23 @@ impl Origin {
 
 impl Hooks {
     /// Nothing is sent until [`Hooks::start`].
-    pub(crate) fn new(consensus: Consensus, documents: InForce, config: Arc<Config>) -> Self {
-        Self { consensus, documents, config, reading: Arc::new(Semaphore::new(1)) }
+    pub(crate) fn new(consensus: Consensus, peers: PeerClient, documents: InForce, config: Arc<Config>) -> Self {
+        let supervisor = Supervisor::new(consensus.clone(), peers);
+        Self { consensus, documents, config, supervisor, reading: Arc::new(Semaphore::new(1)) }
     }
 
     /// Starts the task that sends events while this node leads.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        tasks.spawn("hooks", |task| self.clone().keep_running(task));
+        let this = self.clone();
+        self.supervisor.start(tasks, "hooks", move || {
+            let hooks = this.documents.hooks(this.consensus.registry())?;
+            Ok(hooks.into_iter().map(|(name, hook)| Delivery::new(this.clone(), name, hook)).collect())
+        });
     }
 
-    async fn keep_running(self, task: Task) {
-        // Dropping a set ends its task.
-        let mut running: BTreeMap<(DocumentName, u64), JoinSet<()>> = BTreeMap::new();
-        loop {
-            let (applied, hooks) = (self.consensus.applied_index(), self.clone());
-            let wanted = match self.consensus.leader() == Some(self.consensus.node_id()) {
-                true => blocking(move || hooks.documents.hooks(hooks.consensus.registry())).await.flatten(),
-                false => Ok(Vec::new()),
-            };
-            task.report(wanted.map(|wanted| {
-                let mut former = std::mem::take(&mut running);
-                for (name, hook) in wanted {
-                    let key = (name.clone(), hook.revision);
-                    let mut delivery = former.remove(&key).unwrap_or_default();
-                    // It only ends by a panic, which is reported like any other.
-                    if delivery.is_empty() || delivery.try_join_next().is_some() {
-                        delivery.spawn(Delivery::run(self.clone(), name, hook.content));
-                    }
-                    running.insert(key, delivery);
-                }
-            }));
-            tokio::time::sleep(LOOK_EVERY_MIN).await;
-            self.consensus.wait_applied(applied + 1, LOOK_EVERY_MAX).await;
-        }
+    /// Knows which hooks cannot run.
+    pub(crate) fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     /// The status of each hook, by name. Blocks.
@@ -108,7 +87,8 @@ impl Hooks {
         let (registry, now_ms) = (self.consensus.registry(), self.consensus.now_ms());
         let hooks = self.documents.hooks(registry)?.into_iter();
         let status = |name: DocumentName| {
-            Ok(registry.cursor(&name)?.map(|cursor| HookStatus::new(name.name(), &cursor, now_ms)))
+            let failure = self.supervisor.failure(&name);
+            Ok(registry.cursor(&name)?.map(|cursor| HookStatus::new(name.name(), &cursor, failure, now_ms)))
         };
         hooks.filter_map(|(name, _)| status(name).transpose()).collect()
     }

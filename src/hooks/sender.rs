@@ -9,15 +9,16 @@ use anyhow::{Context as _, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::network::ConnectionFailure;
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
-use reqwest::{Response, Url};
+use reqwest::redirect::Policy;
+use reqwest::{ClientBuilder, Response, Url};
 use ring::hmac;
 
 use super::formats::Notification;
 use crate::blocking::blocking;
 use crate::documents::authorities;
 use crate::documents::hook::{Destination, Hook};
+use crate::outgoing::{self, NoLinkLocal};
 use crate::timestamp::now;
 use crate::values::{text, url};
 
@@ -57,16 +58,13 @@ struct Secrets {
 
 impl Sender {
     /// # Errors
-    /// The authorities of the system cannot be read.
+    /// The `ca` of the hook is invalid.
     pub(super) async fn new(hook: Arc<Hook>, secrets_dir: &Path) -> anyhow::Result<Self> {
-        let http = reqwest::Client::builder()
-            .redirect(reqwest::redirect::Policy::none())
-            .dns_resolver(Arc::new(NoLinkLocal))
-            .tls_certs_merge(authorities::certificates(hook.ca.as_deref())?)
-            .timeout(REQUEST_LIMIT)
-            .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")));
-        // This reads the authorities of the system.
-        let http = blocking(|| http.build()).await??;
+        let authorities = authorities::certificates(hook.ca.as_deref())?;
+        let configure = |builder: ClientBuilder| {
+            builder.redirect(Policy::none()).dns_resolver(Arc::new(NoLinkLocal)).timeout(REQUEST_LIMIT)
+        };
+        let http = blocking(move || outgoing::client(authorities, configure)).await??;
         Ok(Self { hook, secrets: secrets_dir.join("hooks"), http })
     }
 
@@ -89,7 +87,8 @@ impl Sender {
             request = request.header(AUTHORIZATION, authorization);
         }
         let response = request.body(body.clone()).send().await;
-        let response = response.map_err(|error| failed(ConnectionFailure::of(&error.without_url()).to_string()))?;
+        let response =
+            response.map_err(|error| failed(outgoing::explain(&ConnectionFailure::of(&error.without_url()))))?;
         let (status, retry_after) = (response.status(), retry_after(&response));
         // Also after a success, or the connection could not be used again.
         let excerpt = secrets.excerpt(&beginning(response).await);
@@ -161,30 +160,9 @@ async fn beginning(mut response: Response) -> String {
     String::from_utf8_lossy(&body).into_owned()
 }
 
-/// Looks up names, and refuses those with a link-local address.
-pub(crate) struct NoLinkLocal;
-
-impl Resolve for NoLinkLocal {
-    fn resolve(&self, name: Name) -> Resolving {
-        Box::pin(async move {
-            let found: Vec<_> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
-            found.iter().try_for_each(|address| url::check_not_link_local(address.ip()))?;
-            Ok(Box::new(found.into_iter()) as Addrs)
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn a_name_with_a_link_local_address_is_refused_before_any_connection() {
-        // Numbers need no name server, and a lookup connects to nothing.
-        let resolve = async |name: &str| NoLinkLocal.resolve(name.parse().unwrap()).await.map(Iterator::count);
-        assert!(resolve("169.254.1.2").await.unwrap_err().to_string().contains("link-local"));
-        assert_eq!(resolve("127.0.0.1").await.unwrap(), 1);
-    }
 
     #[test]
     fn an_excerpt_is_short_and_repeats_no_secret() {

@@ -1,4 +1,4 @@
-//! What the cursors of hooks say about them. Every node shows the same, because they are part of the state.
+//! What the cursors of hooks and their supervisor say about them. Every node shows the same.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::problems::{Problem, ProblemKind};
+use crate::supervisor::WorkerFailure;
 use crate::timestamp::{duration, rfc3339};
 
 /// A receiver that restarts is no problem. One that fails for this long is.
@@ -23,11 +24,14 @@ const GAP_REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) struct HookStatus {
     /// The name of the hook.
     pub(crate) name: String,
-    /// How long the next event has been waiting; 0 if none is.
+    /// How long the next event has been waiting; 0 if none is. With an `error`, at least how long that has lasted.
     pub(crate) lag_seconds: u64,
     /// Missing unless the last attempt has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failure: Option<HookFailure>,
+    /// Why the leader cannot run the hook at all; missing if it can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
     /// Missing unless events were lost in the last day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gap: Option<HookGap>,
@@ -54,16 +58,20 @@ pub(crate) struct HookGap {
 }
 
 impl HookStatus {
-    pub(super) fn new(name: &str, cursor: &Cursor, now_ms: u64) -> Self {
+    pub(super) fn new(name: &str, cursor: &Cursor, worker: Option<WorkerFailure>, now_ms: u64) -> Self {
         let is_recent = |gap: &Gap| passed(gap.time_ms, now_ms) < GAP_REPORTED_FOR;
+        // A worker that does not run cannot tell whether events are waiting.
+        let failing_since_ms = worker.as_ref().map(|failure| failure.since_ms);
+        let waiting_since_ms = cursor.waiting_since_ms.into_iter().chain(failing_since_ms).min();
         Self {
             name: name.to_owned(),
-            lag_seconds: cursor.waiting_since_ms.map_or(0, |since_ms| passed(since_ms, now_ms).as_secs()),
+            lag_seconds: waiting_since_ms.map_or(0, |since_ms| passed(since_ms, now_ms).as_secs()),
             failure: cursor.stall.as_ref().map(|stall| HookFailure {
                 event: stall.place.to_string(),
                 since: rfc3339(stall.since_ms),
                 reason: stall.reason.clone(),
             }),
+            error: worker.map(|failure| failure.reason),
             gap: cursor.gap.filter(is_recent).map(|Gap { first, last, .. }| HookGap { first, last }),
         }
     }
@@ -77,13 +85,18 @@ impl HookStatus {
     pub(crate) fn trouble(&self) -> String {
         let failure = self.failure.as_ref().map(|failure| format!("event {}: {}", failure.event, failure.reason));
         let gap = self.gap.as_ref().map(|gap| format!("lost the events of revisions {} to {}", gap.first, gap.last));
-        failure.into_iter().chain(gap).collect::<Vec<_>>().join("; ")
+        let error = self.error.as_ref().map(|error| format!("cannot run: {error}"));
+        error.into_iter().chain(failure).chain(gap).collect::<Vec<_>>().join("; ")
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {
         let (name, lag) = (&self.name, Duration::from_secs(self.lag_seconds));
-        let late = match &self.failure {
-            Some(HookFailure { event, reason, .. }) if lag >= FAILS_AFTER => Some((
+        let late = match (&self.error, &self.failure) {
+            (Some(error), _) if lag >= FAILS_AFTER => Some((
+                format!("the hook {name} cannot run: {error}"),
+                "Fix the cause on the leader, or correct the hook. It keeps trying, and its events wait".to_owned(),
+            )),
+            (_, Some(HookFailure { event, reason, .. })) if lag >= FAILS_AFTER => Some((
                 format!("the hook {name} cannot deliver event {event}: {reason}"),
                 format!(
                     "Check the receiver, and compare it with `flotilla get hook/{name}`. The event is retried, unless you \
@@ -121,7 +134,11 @@ mod tests {
     #[test]
     fn only_failures_and_lags_that_last_are_problems() {
         let problems = |cursor: &Cursor, seconds: u64| -> Vec<String> {
-            HookStatus::new("a", cursor, seconds * 1000).problems().into_iter().map(|problem| problem.name).collect()
+            HookStatus::new("a", cursor, None, seconds * 1000)
+                .problems()
+                .into_iter()
+                .map(|problem| problem.name)
+                .collect()
         };
         let slow = Cursor { waiting_since_ms: Some(0), ..Cursor::at(Place::after(1)) };
         let stall = Stall { place: Place::after(2), since_ms: 0, reason: "no answer".into() };
@@ -131,5 +148,14 @@ mod tests {
         assert_eq!([problems(&slow, 300), problems(&failing, 10)], [["hook_failing"]; 2]);
         assert_eq!(problems(&behind, 86_399), ["hook_gap"]);
         assert!(problems(&behind, 86_400).is_empty());
+    }
+
+    #[test]
+    fn a_hook_that_cannot_run_lags_and_is_a_problem_although_its_cursor_has_nothing_to_report() {
+        let failure = WorkerFailure { since_ms: 0, reason: "no client".into() };
+        let status = HookStatus::new("a", &Cursor::at(Place::after(1)), Some(failure), 10_000);
+        assert_eq!((status.lag_seconds, status.trouble().as_str()), (10, "cannot run: no client"));
+        let problems = status.problems();
+        assert!(problems[0].is(ProblemKind::HookFailing) && problems[0].message.contains("no client"));
     }
 }

@@ -64,11 +64,11 @@ kinds! {
     UpstreamFailing = "upstream_failing",
     /// An upstream limits the requests of this registry.
     UpstreamLimiting = "upstream_limiting",
-    /// The receiver of a hook has not accepted an event for ten seconds, or is five minutes behind.
+    /// For ten seconds, a hook could not run or its receiver has not accepted an event; or it is five minutes behind.
     HookFailing = "hook_failing",
     /// In the last day, a hook has missed events that were older than `history`.
     HookGap = "hook_gap",
-    /// A follower has failed to continue for ten seconds, or is five minutes behind its source.
+    /// A follower has failed to start or to continue for ten seconds, or is five minutes behind its source.
     FollowBehind = "follow_behind",
     /// A follower waits for a decision or a permission, or a hand-over does not finish.
     FollowStopped = "follow_stopped",
@@ -100,7 +100,7 @@ kinds! {
     SettingIneffective = "setting_ineffective",
     /// A node cannot decide on pods, so `failurePolicy` does.
     PodsUnchecked = "pods_unchecked",
-    /// A node may not list pods or workloads, so retention and eviction may delete images that run.
+    /// A node may not list pods, workloads or their revisions, so retention and eviction may delete images that run.
     RunningImagesUnprotected = "running_images_unprotected",
     /// Another Kubernetes cluster does not report what it runs, so retention is paused.
     ClusterSilent = "cluster_silent",

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
-use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{ClientBuilder, Method, RequestBuilder, Response, StatusCode, Url};
 
 use super::addresses::Addresses;
 use super::challenge::Challenge;
@@ -19,6 +19,7 @@ use super::response::{ANSWER_MAX, RESPONSE_TIMEOUT, accepted, read, refused};
 use super::{Metrics, RemoteError, redirects};
 use crate::documents::authorities;
 use crate::documents::upstreams::Upstream;
+use crate::outgoing;
 use crate::values::credentials::{NoCredentials, RemoteLogin};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,20 +67,20 @@ impl RemoteClient {
     /// addresses, and its errors contain the names of files.
     pub(crate) fn new(upstreams: Arc<[Upstream]>, observed: Observed, data_dir: Option<PathBuf>) -> Self {
         let (addresses, is_operator) = (Arc::new(Addresses::of(&upstreams)), data_dir.is_none());
-        let client = |upstream: &Upstream| {
-            let client = reqwest::Client::builder()
-                .tls_certs_merge(authorities::certificates(upstream.ca.as_deref())?)
-                .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")))
+        let configure = |builder: ClientBuilder| {
+            let builder = builder
                 // Without this, a server may choose to compress.
                 .default_headers(HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]))
                 .connect_timeout(CONNECT_TIMEOUT)
                 .redirect(Policy::none());
             match is_operator {
                 // Nodes have a limit of their own.
-                true => client.read_timeout(OPERATOR_TIMEOUT).build(),
-                false => client.dns_resolver(addresses.clone()).build(),
+                true => builder.read_timeout(OPERATOR_TIMEOUT),
+                false => builder.dns_resolver(addresses.clone()),
             }
         };
+        let client =
+            |upstream: &Upstream| outgoing::client(authorities::certificates(upstream.ca.as_deref())?, configure);
         let mut http = HashMap::new();
         for upstream in upstreams.iter() {
             http.entry(upstream.ca.clone()).or_insert_with(|| client(upstream));

@@ -12,6 +12,7 @@ use reqwest::{Response, StatusCode};
 use super::RemoteError;
 use super::proxies;
 use crate::documents::upstreams::Upstream;
+use crate::outgoing;
 use crate::values::lenient;
 
 /// How long a registry may take to begin its response, and to continue it.
@@ -101,7 +102,7 @@ pub(super) fn unreachable(upstream: &Upstream, error: reqwest::Error) -> RemoteE
                 proxies::advice()
             )
         }
-        None => format!("{} cannot be reached: {failure} ({address})", upstream.registry()),
+        None => format!("{} cannot be reached: {} ({address})", upstream.registry(), outgoing::explain(&failure)),
     };
     RemoteError { is_of_node, ..RemoteError::unavailable(message) }
 }

@@ -197,6 +197,25 @@ fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
     Ok(())
 }
 
+/// Otherwise, a new client would fail on a machine without certificate authorities.
+#[test]
+fn one_module_builds_the_clients_for_other_servers() -> Result<()> {
+    // Nodes trust each other by the cluster secret, and never read the authorities of the system.
+    let accepted = ["outgoing", "secret"];
+    let builds = |code: &str| {
+        let imports_client = paths_after("reqwest::", code).iter().any(|path| path == "Client");
+        let client = if imports_client { "Client" } else { "reqwest::Client" };
+        let is_called =
+            |name: String| code.match_indices(&name).any(|(start, _)| !code[..start].ends_with(char::is_alphanumeric));
+        ["builder", "new", "default"].iter().any(|function| is_called(format!("{client}::{function}")))
+            || ["ClientBuilder::", "reqwest::get", "registry_client::http"].iter().any(|way| code.contains(way))
+    };
+    let modules = modules("src")?;
+    let found: Vec<_> = modules.iter().filter(|(_, code)| builds(code)).map(|(module, _)| module.join("/")).collect();
+    ensure!(found == accepted, "use src/outgoing.rs instead: {found:?}");
+    Ok(())
+}
+
 #[test]
 fn a_circle_inside_a_folder_is_found() {
     let file = |name: &str, code: &str| (vec!["oci".to_owned(), name.to_owned()], code.to_owned());

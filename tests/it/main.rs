@@ -92,3 +92,4 @@ mod undo;
 mod uploads;
 mod upstreams;
 mod values;
+mod workers;

@@ -28,6 +28,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::layout::{EXPORTS, INDEX};
 use crate::cli::api::Failure;
+use crate::outgoing;
 use crate::values::url;
 
 /// Blobs up to this size, in bytes, are written in one request, and larger ones in parts of at least this size.
@@ -85,7 +86,17 @@ impl Archive {
                 let open = |settings: AmazonS3Builder| -> anyhow::Result<Arc<dyn ObjectStore>> {
                     Ok(Arc::new(PrefixStore::new(settings.build()?, prefix.clone())))
                 };
-                let settings = bucket_settings(bucket, std::env::vars_os())?;
+                let mut settings = bucket_settings(bucket, std::env::vars_os())?;
+                if outgoing::system_has_no_authorities() {
+                    let endpoint = settings.get_config_value(&AmazonS3ConfigKey::S3Endpoint);
+                    let endpoint = endpoint.or(settings.get_config_value(&AmazonS3ConfigKey::Endpoint));
+                    ensure!(
+                        endpoint.is_some_and(|endpoint| endpoint.starts_with("http://")),
+                        "this machine has no certificate authorities: install the package ca-certificates, or set SSL_CERT_FILE"
+                    );
+                    settings =
+                        settings.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true");
+                }
                 let writer =
                     settings.clone().with_retry(RetryConfig { retry_timeout: REQUEST_MAX, ..Default::default() });
                 let checksum_writer = writer.clone().with_checksum_algorithm(Checksum::SHA256);

@@ -14,6 +14,7 @@ use super::process::{LocalNode, is_free};
 use crate::api::status::ClusterStatus;
 use crate::cli;
 use crate::cli::output::{complain, complain_of, say};
+use crate::outgoing;
 
 /// How long a node may take to report the state of the cluster.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -39,12 +40,10 @@ impl Fleet {
     pub(super) fn new(home: Home, auth: bool) -> anyhow::Result<Self> {
         let nodes = (0..home.shape.nodes).map(|index| Arc::new(LocalNode::new(&home.dir, home.shape.port, index)));
         let nodes: Vec<Arc<LocalNode>> = nodes.collect();
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .connect_timeout(Duration::from_secs(1))
-            .timeout(Duration::from_secs(30))
-            .build()
-            .context("cannot create an HTTP client")?;
+        let http = outgoing::client(Vec::new(), |builder| {
+            builder.no_proxy().connect_timeout(Duration::from_secs(1)).timeout(Duration::from_secs(30))
+        });
+        let http = http.context("cannot create an HTTP client")?;
         let binary = std::env::current_exe().context("cannot find the path of this program")?;
         Ok(Self { home, nodes, http, binary, auth, ids: Mutex::default() })
     }

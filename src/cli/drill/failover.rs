@@ -65,15 +65,16 @@ impl Endpoint {
     fn new(name: &str, url: &str, login: &Node, mode: Mode) -> anyhow::Result<Self> {
         let base = url.trim_end_matches('/').to_owned();
         let url: Url = url.parse().with_context(|| format!("the URL of {name} is {url:?}"))?;
-        let http = login.client_for(&url)?;
-        let (http, within) = match mode {
-            Mode::Members => (http.connect_timeout(CONNECT_WITHIN), REQUEST_WITHIN),
+        let http = login.client_for(&url, |builder| match mode {
+            Mode::Members => builder.connect_timeout(CONNECT_WITHIN),
             // A Service chooses a node for each connection, so one that stays open would hide a dead node.
-            Mode::ThroughUrl => {
-                (http.connect_timeout(THROUGH_URL_WITHIN).pool_max_idle_per_host(0), THROUGH_URL_WITHIN)
-            }
+            Mode::ThroughUrl => builder.connect_timeout(THROUGH_URL_WITHIN).pool_max_idle_per_host(0),
+        })?;
+        let within = match mode {
+            Mode::Members => REQUEST_WITHIN,
+            Mode::ThroughUrl => THROUGH_URL_WITHIN,
         };
-        let anonymous = Client::over(http.build()?, vec![base]).with_timeout(within).with_body_limit(BODY_MAX_BYTES);
+        let anonymous = Client::over(http, vec![base]).with_timeout(within).with_body_limit(BODY_MAX_BYTES);
         Ok(Self { name: name.to_owned(), url, anonymous, login: login.clone(), logged_in: Mutex::default() })
     }
 
