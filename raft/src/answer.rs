@@ -205,4 +205,9 @@ pub enum Refusal {
     /// The command does not fit the state of a `follow` document.
     #[error("{0}")]
     FollowConflict(String),
+    /// The change would bring back a password or token that has ended, give a token to a second robot, or does not say which
+    /// secrets its accounts have. The proposing node prevents this, unless another change or an upgrade comes in between. From
+    /// level 8 on.
+    #[error("passwords or tokens have changed in the meantime: try again")]
+    SecretsChanged,
 }

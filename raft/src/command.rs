@@ -2,6 +2,7 @@
 //!
 //! Encoded by position (bincode): variants and fields are appended, never inserted (`testdata/` pins the bytes).
 
+mod accounts;
 mod following;
 
 use std::fmt;
@@ -11,6 +12,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use self::accounts::{AccountsChange, DocumentBatch};
 pub use self::following::{FollowAction, FollowCommand};
 use crate::cursor::Cursor;
 use crate::level;
@@ -18,6 +20,7 @@ use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::reported::ReportChange;
 use crate::rules::{RuleSet, SpaceRules};
+use crate::secrets::{EndedRecords, HeldSecrets};
 
 /// The largest body, in bytes, that is part of its command and is stored in rows of the state (docs/adr/0003).
 pub const INLINE_BODY_MAX: u64 = 12 * 1024;
@@ -246,6 +249,16 @@ pub enum Command {
     RequestReports,
     /// Follows another site. From level 7 on.
     Follow(Box<FollowCommand>),
+    /// Records the secrets in the documents of earlier levels, and in their history. From level 8 on.
+    AdoptAccounts {
+        /// A part of what has ended.
+        ended: EndedRecords,
+        /// With the last part: the secrets of all accounts.
+        held: Option<Vec<HeldSecrets>>,
+    },
+    /// Like `ChangeDelegated`, when users, robots, issuers or revocations are among the documents. From level 8 on, no other
+    /// command changes these.
+    ChangeAccounts(Box<AccountsChange>),
 }
 
 /// One step of a [`Command::Undo`].
@@ -376,6 +389,8 @@ impl Command {
             Self::ChangeReport(_) => "change-report",
             Self::RequestReports => "request-reports",
             Self::Follow(_) => "follow",
+            Self::AdoptAccounts { .. } => "adopt-accounts",
+            Self::ChangeAccounts(_) => "change-accounts",
         }
     }
 
@@ -411,6 +426,7 @@ impl Command {
             Self::ShelveRepository { .. } | Self::ResumeDeletion { .. } | Self::Undo(_) => level::UNDO,
             Self::ChangeReport(_) | Self::RequestReports => level::REPORTERS,
             Self::Follow(_) => level::FOLLOWS,
+            Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
         }
     }
 
@@ -439,6 +455,8 @@ impl Command {
                 let retained = if let Self::ChangeDelegated { space, .. } = self { &space.retained[..] } else { &[] };
                 2 * texts + retained.iter().map(|rule| rule.repositories.len() + 24).sum::<usize>()
             }
+            Self::AdoptAccounts { ended, held } => accounts::secrets_bytes(held.as_deref().unwrap_or_default(), ended),
+            Self::ChangeAccounts(change) => change.bulk_bytes(),
             Self::RecordPulls(pulls) => pulls.len() * PULLED_BYTES,
             Self::Collect { orphans: digests, .. } | Self::CollectUntagged { digests, .. } => {
                 digests.len() * DIGEST_BYTES
@@ -501,6 +519,8 @@ impl Command {
             | Self::ReleaseBlobs(_)
             | Self::ChangeBlocks { .. }
             | Self::ChangeDelegated { .. }
+            | Self::AdoptAccounts { .. }
+            | Self::ChangeAccounts(_)
             | Self::MoveCursor { .. }
             | Self::ShelveRepository { .. }
             | Self::ResumeDeletion { .. }

@@ -32,6 +32,7 @@ pub mod registry;
 mod reported;
 mod row_cache;
 pub mod rules;
+pub mod secrets;
 pub mod state_machine;
 mod state_store;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Reads from the applied state of this node: local and fast. If the state must be up to date, call
 //! [`crate::Consensus::read_barrier`] first.
 
+mod accounts;
 mod deleted;
 mod documents;
 mod follows;

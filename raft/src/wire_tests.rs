@@ -13,11 +13,11 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use crate::answer::{Answer, Outcome, Refusal};
+use crate::command::{AccountsChange, DocumentBatch, FollowAction, FollowCommand};
 use crate::command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, UndoAction,
     UndoStep,
 };
-use crate::command::{FollowAction, FollowCommand};
 use crate::cursor::Place;
 use crate::follow::{FollowLag, FollowRecord, FollowRole, FollowScope, Mirrored, SourcePosition};
 use crate::level::Levels;
@@ -33,6 +33,7 @@ use crate::records::{
 };
 use crate::reported::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 use crate::rules::{Quota, Retained, RuleSet, SpaceRules};
+use crate::secrets::{AccountOrigin, AccountSecret, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms};
 use crate::state_machine::long_rows::Head;
 use crate::state_store::AppliedRow;
 use crate::types::Vote;
@@ -355,6 +356,37 @@ fn commands_and_rows_for_following_keep_their_form() {
                 reached_ms: 7,
             });
     golden("row-follows", Kind::Row, &records.to_vec());
+}
+
+#[test]
+fn commands_and_rows_for_accounts_keep_their_form() {
+    let account: crate::DocumentName = "robot/ci".parse().expect("a name");
+    let secrets = vec![AccountSecret { plain: Fingerprint([1; 8]), named: Fingerprint([2; 8]) }];
+    let record = EndedRecord { revoked_ms: 5, fingerprints: vec![Fingerprint([3; 8])] };
+    golden("row-held-secrets", Kind::Row, &secrets);
+    golden("row-ended", Kind::Row, &record);
+    let held = vec![HeldSecrets { account: account.clone(), secrets }];
+    let ended = EndedRecords::from([("user/alice".to_owned(), record)]);
+    let documents = DocumentBatch {
+        changes: vec![DocumentChange { name: account, text: Some("text".into()) }],
+        condition: Some(DocumentCondition::At(3)),
+        rules: None,
+        space: Some(Box::new(space())),
+        blocks: vec![("block/a".parse().expect("a name"), vec![digest("m")])],
+        retention_revision: Some(4),
+    };
+    let mut commands = vec![Command::AdoptAccounts { ended: ended.clone(), held: Some(held.clone()) }];
+    for origin in [AccountOrigin::Applied, AccountOrigin::Restored, AccountOrigin::Copied] {
+        commands.push(Command::ChangeAccounts(Box::new(AccountsChange {
+            documents: documents.clone(),
+            held: held.clone(),
+            terms: SecretTerms { origin, revives: true },
+            revoked: vec!["issuer/corp".into()],
+            now_ms: 6,
+            ended: ended.clone(),
+        })));
+    }
+    golden("commands-accounts", Kind::Entry, &commands);
 }
 
 fn cursor() -> crate::Cursor {

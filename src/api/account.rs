@@ -2,21 +2,21 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, post, put, web};
-use flotilla_raft::DocumentName;
 use flotilla_raft::json::Object;
+use flotilla_raft::{DocumentName, level};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use super::documents::{put_all, refused, text_at};
+use super::documents::{change, put_all, refused, text_at, unavailable};
 use crate::access::passwords::hashed;
 use crate::access::{Client, Login, LoginError};
 use crate::documents::access::ANONYMOUS;
 use crate::documents::account::User;
-use crate::documents::parse_stored;
 use crate::documents::revocations::{Revocations, is_user};
+use crate::documents::{account_changes, parse_stored};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -160,7 +160,7 @@ async fn revoke_user(
 ) -> Result<HttpResponse, HttpError> {
     let Revocation { user } = body(&node, &request, payload, r#"{"user": "NAME"}"#).await?;
     let user = user.strip_prefix("user:").unwrap_or(&user);
-    if !is_user(user) {
+    if !is_user(user) || !is_user(&user.to_lowercase()) {
         return Err(refused("expected the name of a user, as NAME or ISSUER/NAME"));
     }
     node.consensus.read_barrier().await?;
@@ -184,6 +184,9 @@ async fn revoke_user(
 
 async fn add_revocation(node: &Node, user: &str) -> Result<u64, HttpError> {
     node.consensus.read_barrier().await?;
+    if node.consensus.level() >= level::ENDED_SECRETS {
+        return change(node, account_changes::revocation(&node.consensus, user).await.map_err(unavailable)?).await;
+    }
     let stored = text_at(node, &"revocations".parse()?, node.consensus.applied_index()).await?;
     let (revision, user, now_ms) =
         (stored.as_ref().map_or(0, |(revision, _)| *revision), user.to_owned(), node.consensus.now_ms());

@@ -8,6 +8,7 @@ pub(crate) mod audit;
 pub(crate) mod blocks;
 pub(crate) mod cluster;
 pub(crate) mod documents;
+pub(crate) mod ended;
 pub(crate) mod follows;
 pub(crate) mod former;
 pub(crate) mod gc;
@@ -49,6 +50,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     token::configure(routes);
     routes.service(access::explain_access);
     account::configure(routes);
+    routes.service(ended::list_revocations).service(ended::add_revocations);
     nodes::configure(routes);
     gc::configure(routes);
     scrub::configure(routes);

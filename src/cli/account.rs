@@ -11,12 +11,12 @@ use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use reqwest::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
-use reqwest::{Method, RequestBuilder, StatusCode};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
 use super::api::{self, Node, Query};
-use super::documents::{tell_warnings, texts};
+use super::documents::{reviving, tell_warnings, texts};
 use super::output::{Table, complain, table};
 use super::password::ask;
 use crate::access::passwords::hashed;
@@ -407,11 +407,29 @@ async fn replace(node: &Node, account: &impl Serialize, former: &str, revision: 
     put_text(node, keeping_source(&serde_saphyr::to_string(account)?, former), Some(revision)).await
 }
 
-/// Stores the next version of this revision of an account, or one or more new ones.
+/// Stores the next version of this revision of an account, or a new one.
 async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow::Result<()> {
+    let is_new = revision.is_none();
+    let response = send_accounts(node, text, revision, false).await?;
+    // The new password or token must be printed, even if the response cannot be read.
+    if let Ok(done) = response.json::<DocumentChanges>().await
+        && !is_new
+    {
+        done.changes.iter().for_each(tell_warnings);
+    }
+    Ok(())
+}
+
+/// Sends the next version of this revision of an account, or one or more new ones.
+async fn send_accounts(
+    node: &Node,
+    text: String,
+    revision: Option<String>,
+    revive_secrets: bool,
+) -> anyhow::Result<Response> {
     let fill = |request: RequestBuilder| match &revision {
-        Some(revision) => request.body(text).header(IF_MATCH, revision),
-        None => request.body(text).header(IF_NONE_MATCH, "*"),
+        Some(revision) => reviving(request, revive_secrets).body(text).header(IF_MATCH, revision),
+        None => reviving(request, revive_secrets).body(text).header(IF_NONE_MATCH, "*"),
     };
     let is_new = revision.is_none();
     let answer = node.open(Method::PUT, "/api/v1/documents", fill).await?;
@@ -419,11 +437,9 @@ async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow
         !is_new || answer.status() != StatusCode::PRECONDITION_FAILED,
         "this account already exists: choose another name, or create a new password or token for it"
     );
-    let done = api::accepted(answer).await?.json::<DocumentChanges>().await;
-    // The new password or token must be printed, even if the response cannot be read.
-    done.iter().filter(|_| !is_new).flat_map(|done| &done.changes).for_each(tell_warnings);
+    let response = api::accepted(answer).await?;
     if !node.has_login() {
         complain("note: this cluster did not ask for a login; with auth = off, accounts have no effect");
     }
-    Ok(())
+    Ok(response)
 }

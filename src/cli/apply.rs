@@ -10,7 +10,7 @@ use serde_json::json;
 use similar::TextDiff;
 
 use super::api::{self, NoAnswer, Node};
-use super::documents::{show_changes, tell_warnings, text_at};
+use super::documents::{reviving, show_changes, tell_warnings, text_at};
 use super::output::{Format, complain, say, say_lines};
 use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, retention};
@@ -56,6 +56,10 @@ pub(super) struct Apply {
     /// Any name for the source of the documents, for --prune; default: the absolute path of --file
     #[arg(long, value_name = "NAME", requires = "prune")]
     source: Option<String>,
+
+    /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
+    #[arg(long, conflicts_with = "prune")]
+    revive_secrets: bool,
 
     /// Keep trying for this long while no node answers, the cluster has no quorum, or, without --prune, an upgrade is not complete
     #[arg(long, value_name = "DURATION", value_parser = input::duration)]
@@ -205,7 +209,10 @@ impl Apply {
         };
         let response = match source {
             Some(source) => self.sync(source, &body, revision, false).await?,
-            None => self.node.send(Method::PUT, "/api/v1/documents", fill).await?,
+            None => {
+                let fill = |request: RequestBuilder| reviving(fill(request), self.revive_secrets);
+                self.node.send(Method::PUT, "/api/v1/documents", fill).await?
+            }
         };
         show_changes(response, self.format).await?;
         if changes_retention {

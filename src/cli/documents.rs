@@ -80,6 +80,10 @@ pub(super) struct Rollback {
     #[arg(long, value_name = "REVISION", value_parser = input::revision)]
     to: u64,
 
+    /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
+    #[arg(long)]
+    revive_secrets: bool,
+
     /// Do not ask, even if rules disappear or images that are in use could not start again
     #[arg(long)]
     yes: bool,
@@ -188,7 +192,8 @@ impl History {
 impl Rollback {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/api/v1/documents/{}/rollback", self.document);
-        let fill = |request: RequestBuilder| request.json(&DocumentRollback { revision: self.to });
+        let body = DocumentRollback { revision: self.to };
+        let fill = |request: RequestBuilder| reviving(request.json(&body), self.revive_secrets);
         api::run(async {
             // If there was no such version, the request below says so.
             let text = text_at(&self.node, &self.document, self.to).await.ok();
@@ -244,6 +249,11 @@ async fn show_removed_rules(node: &Node, name: &DocumentName, new: &str) -> anyh
     removed.retain(|removal| removal.is_protective);
     removed.iter().for_each(|removal| complain(format_args!("{name}: this removes {}", removal.what)));
     Ok(!removed.is_empty())
+}
+
+/// Adds the option `--revive-secrets` to a request that applies documents, if it was given.
+pub(super) fn reviving(request: RequestBuilder, revive_secrets: bool) -> RequestBuilder {
+    if revive_secrets { request.query(&[("revive_secrets", "true")]) } else { request }
 }
 
 /// Prints the response to a change.

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use argon2::PasswordHash;
 use flotilla_raft::DocumentName;
+use flotilla_raft::secrets::{AccountSecret, Fingerprint};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 #[cfg(test)]
 use super::stand_ins;
@@ -98,6 +100,11 @@ impl User {
         }
     }
 
+    /// The fingerprints of the password.
+    pub(crate) fn secret(&self) -> AccountSecret {
+        account_secret(&self.name, self.password.as_bytes())
+    }
+
     /// Whether the password comes from an htpasswd file.
     pub(crate) fn has_bcrypt_hash(&self) -> bool {
         is_bcrypt(&self.password)
@@ -156,6 +163,11 @@ impl Robot {
         }
         Ok(robot)
     }
+
+    /// The fingerprints of the tokens.
+    pub(crate) fn secrets(&self) -> Vec<AccountSecret> {
+        self.tokens.iter().filter_map(RobotToken::hash).map(|hash| account_secret(&self.name, &hash)).collect()
+    }
 }
 
 impl RobotToken {
@@ -196,6 +208,24 @@ fn check(name: &str, groups: &[String]) -> Result<(), InvalidDocument> {
 /// Whether a document is an account. These contain hashes of passwords.
 pub(crate) fn is_account(name: &DocumentName) -> bool {
     matches!(name.kind(), "user" | "robot")
+}
+
+/// The password or the tokens in a document; `None` if it is no valid account.
+pub(crate) fn secrets_in(name: &DocumentName, text: &str) -> Option<Vec<AccountSecret>> {
+    match name.kind() {
+        "user" => Some(vec![User::parse(text).ok()?.secret()]),
+        "robot" => Some(Robot::parse(text).ok()?.secrets()),
+        _ => None,
+    }
+}
+
+/// The fingerprints of the hash of an account's password or token. Backups have them, so their form is permanent.
+pub(super) fn account_secret(name: &str, hash: &[u8]) -> AccountSecret {
+    let fingerprint = |name: &str| {
+        let digest = Sha256::new().chain_update(name).chain_update([0]).chain_update(hash).finalize();
+        Fingerprint(std::array::from_fn(|at| digest[at]))
+    };
+    AccountSecret { plain: fingerprint(""), named: fingerprint(name) }
 }
 
 /// Whether a user, robot or group can have this name: the same names as documents have.
@@ -240,6 +270,12 @@ mod tests {
         let flow = "{kind: user, name: a, password: $2y$05$LhayLxezLhK1LhWvKxCyLOj0j1u.Kj0jZ0pEmm134uzrQlFvQJLF6}";
         let changed = User::parse(&User::with_password(flow, new.clone()).unwrap()).unwrap();
         assert_eq!(changed, User::new("a".into(), Vec::new(), new));
+    }
+
+    #[test]
+    fn fingerprints_keep_their_form() {
+        let AccountSecret { plain, named } = account_secret("ci", b"hash");
+        assert_eq!([plain.to_string(), named.to_string()], ["6ca6ecb8786092f2", "453685749d79190e"]);
     }
 
     #[test]

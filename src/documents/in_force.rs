@@ -211,10 +211,16 @@ impl InForce {
         Ok(stored.iter().filter_map(|stored| Some((stored.name.clone(), stored.versioned().ok()?))).collect())
     }
 
-    /// `None` if the document is unreadable.
+    /// The revocations in the document and in the rows of the state; `None` if the document is unreadable.
     pub(crate) fn revocations(&self, registry: &Registry) -> Result<Option<Arc<Revocations>>, StorageError> {
         let stored = self.0.revocations.at(registry, NOW)?;
-        Ok(stored.first().map_or_else(|| Some(Arc::default()), |stored| stored.parsed.clone().ok()))
+        let mut revocations = match stored.first().map(|stored| &stored.parsed) {
+            Some(Ok(parsed)) => Revocations::clone(parsed),
+            Some(Err(_)) => return Ok(None),
+            None => Revocations::default(),
+        };
+        revocations.add_times(&registry.ended_records()?);
+        Ok(Some(Arc::new(revocations)))
     }
 
     /// What is wrong with each document that this release cannot read, or would refuse as new text.

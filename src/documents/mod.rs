@@ -9,6 +9,7 @@
 
 pub(crate) mod access;
 pub(crate) mod account;
+pub(crate) mod account_changes;
 mod alias;
 pub(crate) mod authorities;
 pub(crate) mod block;
@@ -36,6 +37,8 @@ pub(crate) mod retention;
 pub(crate) mod revocations;
 #[cfg(test)]
 pub(crate) mod schema;
+pub(crate) mod screening;
+mod secret_history;
 pub(crate) mod settings;
 pub(crate) mod signer;
 pub(crate) mod source;
@@ -50,6 +53,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
+use flotilla_raft::command::DocumentBatch;
 use flotilla_raft::rules::{RuleSet, SpaceRules};
 use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentName, level};
 use flotilla_storage::Digest;
@@ -350,14 +354,24 @@ pub(crate) fn put(documents: Vec<Document>, condition: Option<DocumentCondition>
     change(documents, Vec::new(), condition, None)
 }
 
-/// The command that applies some documents and deletes others. Once rules can be delegated, a change of those about retention
-/// needs `merged`: the rules about space from all of them, and the revision of the last change that these include.
+/// The command for a [`batch`] without accounts, issuers or revocations. These need [`account_changes::command`].
 pub(crate) fn change(
     documents: Vec<Document>,
     deleted: Vec<DocumentName>,
     condition: Option<DocumentCondition>,
     merged: Option<(SpaceRules, u64)>,
 ) -> Command {
+    plain_command(batch(documents, deleted, condition, merged))
+}
+
+/// Some documents to apply and others to delete. Once rules can be delegated, a change of those about retention
+/// needs `merged`: the rules about space from all of them, and the revision of the last change that these include.
+pub(crate) fn batch(
+    documents: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    condition: Option<DocumentCondition>,
+    merged: Option<(SpaceRules, u64)>,
+) -> DocumentBatch {
     let deletes = |kind: &str| deleted.iter().any(|name| name.kind() == kind);
     let rules = documents.iter().find_map(|document| document.rules.clone());
     let rules = rules.or_else(|| deletes("settings").then(Box::default));
@@ -368,13 +382,23 @@ pub(crate) fn change(
     let blocks: Vec<_> = blocks.filter(|(name, _)| name.kind() == "block").collect();
     let changes = documents.into_iter().map(|Document { name, text, .. }| DocumentChange { name, text: Some(text) });
     let changes = changes.chain(deleted.into_iter().map(|name| DocumentChange { name, text: None })).collect();
-    match (merged, space) {
-        (Some((space, retention_revision)), _) => {
-            Command::ChangeDelegated { changes, condition, rules, space: Box::new(space), blocks, retention_revision }
+    let (space, retention_revision) = match merged {
+        Some((space, revision)) => (Some(Box::new(space)), Some(revision)),
+        None => (space, None),
+    };
+    DocumentBatch { changes, condition, rules, space, blocks, retention_revision }
+}
+
+/// The oldest command that can carry a batch. It says nothing about passwords and tokens.
+fn plain_command(batch: DocumentBatch) -> Command {
+    let DocumentBatch { changes, condition, rules, space, blocks, retention_revision } = batch;
+    match (retention_revision, space) {
+        (Some(retention_revision), Some(space)) => {
+            Command::ChangeDelegated { changes, condition, rules, space, blocks, retention_revision }
         }
-        (None, space) if !blocks.is_empty() => Command::ChangeBlocks { changes, condition, rules, space, blocks },
-        (None, Some(space)) => Command::ChangeRetention { changes, condition, rules, space },
-        (None, None) => Command::ChangeDocuments { changes, condition, rules },
+        (_, space) if !blocks.is_empty() => Command::ChangeBlocks { changes, condition, rules, space, blocks },
+        (_, Some(space)) => Command::ChangeRetention { changes, condition, rules, space },
+        (_, None) => Command::ChangeDocuments { changes, condition, rules },
     }
 }
 

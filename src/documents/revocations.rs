@@ -1,25 +1,36 @@
 //! The document `revocations/default`: whose personal tokens and sessions have been ended, and which robot tokens and passwords
-//! a source cannot bring back.
+//! cannot come back.
 //!
-//! Each personal token contains the time of the last revocation of its user, as the node that made it knew it. It ends when this
-//! document has a later one. So the clocks of different nodes are never compared.
+//! Each personal token contains the time of the last revocation of its user, as the node that made it knew it. It ends when there
+//! is a later one. So the clocks of different nodes are never compared.
+//!
+//! Until an upgrade is complete, the stored text is all there is. After that, rows of the state count (docs/adr/0028): reading the
+//! document shows them, and applying it adds to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _, UNKNOWN_ACCOUNT};
+use flotilla_raft::{DocumentName, Registry};
+use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::account::is_name;
 use super::issuer::{TOKEN_LIFETIME_MAX, is_username};
-use super::{InvalidDocument, yaml};
+use super::{DOCUMENT_MAX, InvalidDocument, yaml};
 use crate::timestamp::rfc3339;
 use crate::values::duration;
 
-/// How long an entry is kept: until all earlier tokens have expired, also by a clock that is late.
+/// The text of the document without any entry.
+pub(crate) const NO_REVOCATIONS: &str = "kind: revocations\nusers: []\n";
+
+/// The last millisecond that RFC 3339 can express, since the Unix epoch.
+const TIME_MAX_MS: u64 = 253_402_300_799_999;
+
+/// How long an entry matters: until all earlier tokens have expired, also by a clock that is late.
 const KEPT: Duration = TOKEN_LIFETIME_MAX.saturating_add(Duration::from_secs(24 * 60 * 60));
 
-/// The most fingerprints that are kept. They take a third of a document.
+/// The most fingerprints in the document. They take a third of it.
 const DECLARED_MAX: usize = 4000;
 
 /// The users whose personal tokens and sessions have been ended. `flotilla user revoke` writes this document.
@@ -28,10 +39,9 @@ const DECLARED_MAX: usize = 4000;
 #[serde(deny_unknown_fields)]
 pub(super) struct RevokedUsers {
     kind: String,
-    /// The users who were revoked in the last 31 days.
+    /// The users who were revoked. If there are thousands, only the newest are listed.
     users: Vec<Revoked>,
-    /// Fingerprints of the last 4,000 tokens and passwords that the chart or `apply --prune` has declared. These two never
-    /// apply one of them again once it has been replaced or deleted.
+    /// Up to 4,000 fingerprints of tokens and passwords. Unless an account has such a token or password now, it has ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     declared: Vec<String>,
 }
@@ -52,6 +62,8 @@ pub(crate) struct Revocations {
     /// When each user was last revoked, in milliseconds since the Unix epoch. Names are without `user:`, and in lower case,
     /// because nobody remembers how an issuer spells an address.
     users: BTreeMap<String, u64>,
+    /// When all users of each issuer were last revoked. The text has no place for this.
+    issuers: BTreeMap<String, u64>,
     /// Oldest first. The history of an account is no substitute: it is short, and no backup has it.
     declared: Vec<String>,
 }
@@ -73,44 +85,81 @@ impl Revocations {
             let last_ms: &mut u64 = revoked.entry(name.to_lowercase()).or_default();
             *last_ms = (*last_ms).max(time.as_millis() as u64);
         }
-        Ok(Self { users: revoked, declared })
+        Ok(Self { users: revoked, declared, ..Self::default() })
     }
 
-    /// When a client such as `user:corp/alice` was last revoked; 0 if never.
+    /// When a client such as `user:corp/alice` was last revoked, alone or with all users of its issuer; 0 if never.
     pub(crate) fn last_ms(&self, client: &str) -> u64 {
-        let name = client.strip_prefix("user:").filter(|_| !self.users.is_empty());
-        name.and_then(|name| self.users.get(&name.to_lowercase())).copied().unwrap_or_default()
+        let Some(name) = client.strip_prefix("user:") else { return 0 };
+        let of_issuer = name.split_once('/').and_then(|(issuer, _)| self.issuers.get(issuer));
+        let of_user = if self.users.is_empty() { None } else { self.users.get(&name.to_lowercase()) };
+        of_user.max(of_issuer).copied().unwrap_or_default()
     }
 
-    /// The text of the document with one more revocation, and without those that no longer matter.
+    /// Adds the revocations in rows of the state.
+    pub(super) fn add_times(&mut self, records: &EndedRecords) {
+        for (account, record) in records.iter().filter(|(_, record)| record.revoked_ms > 0) {
+            let last_ms = match account.split_once('/') {
+                Some(("user", name)) => self.users.entry(name.to_owned()).or_default(),
+                Some(("issuer", name)) => self.issuers.entry(name.to_owned()).or_default(),
+                _ => continue,
+            };
+            *last_ms = (*last_ms).max(record.revoked_ms);
+        }
+    }
+
+    /// What the document adds to the rows of the state.
+    pub(super) fn records(&self) -> EndedRecords {
+        let mut records = EndedRecords::new();
+        for (name, &revoked_ms) in &self.users {
+            records.insert(format!("user/{name}"), EndedRecord { revoked_ms, fingerprints: Vec::new() });
+        }
+        let fingerprints = Vec::from_iter(self.declared.iter().filter_map(|text| text.parse().ok()));
+        records.insert(UNKNOWN_ACCOUNT.to_owned(), EndedRecord { revoked_ms: 0, fingerprints });
+        records
+    }
+
+    /// Whether the document has anything that the rows of the state lack. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn adds_to(&self, registry: &Registry) -> Result<bool, StorageError> {
+        for (account, record) in self.records() {
+            if record.revoked_ms > registry.ended_record(&account)?.revoked_ms {
+                return Ok(true);
+            }
+            for fingerprint in record.fingerprints {
+                if !registry.has_ended(fingerprint)? && registry.holders(fingerprint, 1)?.is_empty() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// The text of the document with one more revocation.
     ///
     /// # Errors
     /// It cannot be written as YAML.
     pub(crate) fn text_with(&self, name: &str, now_ms: u64) -> anyhow::Result<String> {
-        let mut revoked = self.users.clone();
-        let last_ms = revoked.entry(name.to_lowercase()).or_default();
+        let mut new = self.clone();
+        let last_ms = new.users.entry(name.to_lowercase()).or_default();
         *last_ms = now_ms.max(last_ms.saturating_add(1));
-        revoked.retain(|_, time_ms| matters(*time_ms, now_ms));
-        Self { users: revoked, declared: self.declared.clone() }.text()
+        new.text_to_store(now_ms)
     }
 
-    /// The text of this document with those revocations of the one in force that it lacks; `None` if it has all that still matter.
+    /// The text of this document with those entries of the one in force that it lacks; `None` if it has them all.
     ///
     /// # Errors
     /// It cannot be written as YAML.
     pub(crate) fn text_keeping(mut self, in_force: &Self, now_ms: u64) -> anyhow::Result<Option<String>> {
         let before = self.clone();
-        for (name, time_ms) in in_force.users.iter().filter(|(_, time_ms)| matters(**time_ms, now_ms)) {
+        for (name, time_ms) in &in_force.users {
             let last_ms = self.users.entry(name.clone()).or_default();
             *last_ms = (*last_ms).max(*time_ms);
         }
         self.add_declared(&in_force.declared);
-        (self != before).then(|| self.text()).transpose()
-    }
-
-    /// Whether a source has ever declared the credential with this [`fingerprint`].
-    pub(super) fn was_declared(&self, fingerprint: &String) -> bool {
-        self.declared.contains(fingerprint)
+        if self == before { Ok(None) } else { self.text_to_store(now_ms).map(Some) }
     }
 
     /// The text of the document with these fingerprints; `None` if it has them all.
@@ -118,7 +167,7 @@ impl Revocations {
     /// # Errors
     /// It cannot be written as YAML.
     pub(super) fn text_declaring(mut self, fingerprints: &[String]) -> anyhow::Result<Option<String>> {
-        self.add_declared(fingerprints).then(|| self.text()).transpose()
+        if self.add_declared(fingerprints) { self.text().map(Some) } else { Ok(None) }
     }
 
     /// Returns whether any is new. Then all of them count as the newest.
@@ -133,19 +182,79 @@ impl Revocations {
         true
     }
 
-    fn text(self) -> anyhow::Result<String> {
-        let users = self.users.into_iter().map(|(name, time_ms)| Revoked { name, time: rfc3339(time_ms) }).collect();
-        Ok(serde_saphyr::to_string(&RevokedUsers { kind: "revocations".to_owned(), users, declared: self.declared })?)
+    /// The date may be wrong, so old revocations are only dropped if there is no room for them.
+    fn text_to_store(mut self, now_ms: u64) -> anyhow::Result<String> {
+        let text = self.text()?;
+        if text.len() <= DOCUMENT_MAX {
+            return Ok(text);
+        }
+        self.users.retain(|_, time_ms| now_ms.saturating_sub(*time_ms) <= KEPT.as_millis() as u64);
+        self.text()
+    }
+
+    /// As much of some records as a document can hold: the newest revocations, and the newest fingerprints of each account.
+    fn text_of_records(records: &EndedRecords) -> anyhow::Result<String> {
+        let mut shown = Self::default();
+        shown.add_times(records);
+        shown.users.retain(|name, _| is_user(name));
+        shown.declared = newest_fingerprints(records).iter().map(ToString::to_string).collect();
+        loop {
+            let text = shown.text()?;
+            if text.len() <= DOCUMENT_MAX || shown.users.is_empty() {
+                return Ok(text);
+            }
+            let mut users = Vec::from_iter(std::mem::take(&mut shown.users));
+            users.sort_by_key(|(_, time_ms)| *time_ms);
+            shown.users = users.split_off(users.len() / 10 + 1).into_iter().collect();
+        }
+    }
+
+    fn text(&self) -> anyhow::Result<String> {
+        let users = self.users.iter().map(|(name, ms)| Revoked { name: name.clone(), time: revocation_time(*ms) });
+        let kind = "revocations".to_owned();
+        Ok(serde_saphyr::to_string(&RevokedUsers { kind, users: users.collect(), declared: self.declared.clone() })?)
     }
 }
 
-/// Stands for the hash of an account's token or password. People who may not read accounts can read this document.
-pub(super) fn fingerprint(account: &str, hash: &[u8]) -> String {
-    hex::encode(&Sha256::new().chain_update(account).chain_update([0]).chain_update(hash).finalize()[..8])
+/// The name of the document.
+pub(crate) fn revocations_name() -> DocumentName {
+    "revocations".parse().expect("a valid name")
 }
 
-fn matters(revoked_ms: u64, now_ms: u64) -> bool {
-    now_ms.saturating_sub(revoked_ms) <= KEPT.as_millis() as u64
+/// The text that readers get for the document, whose stored text may be missing; `None` if there is nothing to read. Blocks.
+///
+/// # Errors
+/// Damaged data.
+pub(crate) fn shown_text(registry: &Registry, stored: Option<String>) -> Result<Option<String>, StorageError> {
+    if !registry.has_adopted_accounts()? {
+        return Ok(stored);
+    }
+    let records = registry.ended_records()?;
+    if records.is_empty() && stored.is_none() {
+        return Ok(None);
+    }
+    Revocations::text_of_records(&records).map(Some).map_err(|error| StorageError::corrupt(error.to_string()))
+}
+
+/// The time of a revocation in RFC 3339 format.
+pub(crate) fn revocation_time(revoked_ms: u64) -> String {
+    rfc3339(revoked_ms.min(TIME_MAX_MS))
+}
+
+/// Accounts take turns, so that the many fingerprints of one do not displace the few of another.
+fn newest_fingerprints(records: &EndedRecords) -> BTreeSet<Fingerprint> {
+    let mut lists = Vec::from_iter(records.values().map(|record| record.fingerprints.iter().rev()));
+    let mut found = BTreeSet::new();
+    while !lists.is_empty() {
+        lists.retain_mut(|list| match list.next() {
+            Some(fingerprint) if found.len() < DECLARED_MAX => {
+                found.insert(*fingerprint);
+                true
+            }
+            _ => false,
+        });
+    }
+    found
 }
 
 /// Whether this is `NAME` or `ISSUER/NAME`.
@@ -175,11 +284,39 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_kept_until_all_earlier_tokens_have_expired() {
+    fn a_wrong_date_drops_no_entry() {
         let first = with(&Revocations::default(), "alice", NOW_MS);
-        let after = |time: Duration| with(&first, "bob", NOW_MS + time.as_millis() as u64).last_ms("user:alice");
-        assert_eq!(after(TOKEN_LIFETIME_MAX + Duration::from_secs(3600)), NOW_MS);
-        assert_eq!(after(KEPT + Duration::from_secs(1)), 0);
+        assert_eq!(with(&first, "bob", 2 * NOW_MS).last_ms("user:alice"), NOW_MS);
+    }
+
+    #[test]
+    fn the_revocation_of_an_issuer_covers_its_users() {
+        let mut revocations = with(&Revocations::default(), "corp/alice", NOW_MS);
+        revocations
+            .add_times(&[("issuer/corp".to_owned(), EndedRecord { revoked_ms: 5, fingerprints: vec![] })].into());
+        let clients = ["user:corp/Alice", "user:corp/bob", "user:corp", "user:other/bob"];
+        assert_eq!(clients.map(|client| revocations.last_ms(client)), [NOW_MS, 5, 0, 0]);
+    }
+
+    #[test]
+    fn any_number_of_rows_is_shown_as_a_valid_document() {
+        let fingerprint = |number: u64| Fingerprint(number.to_be_bytes());
+        let mut records = EndedRecords::new();
+        for number in 1..=1000 {
+            let record = EndedRecord { revoked_ms: number, fingerprints: Vec::new() };
+            records.insert(format!("user/corp/{number:x>200}"), record);
+        }
+        records.insert(
+            "robot/a".into(),
+            EndedRecord { revoked_ms: 0, fingerprints: (1..=4000).map(fingerprint).collect() },
+        );
+        records.insert("user/b".into(), EndedRecord { revoked_ms: u64::MAX, fingerprints: vec![fingerprint(0)] });
+        let text = Revocations::text_of_records(&records).unwrap();
+        assert!(text.len() <= DOCUMENT_MAX);
+        let shown = Revocations::parse(&text).unwrap();
+        assert_eq!(shown.last_ms(&format!("user:corp/{:x>200}", 1000)), 1000);
+        let shown = &shown.records()[UNKNOWN_ACCOUNT].fingerprints;
+        assert!(shown.len() == DECLARED_MAX && shown.contains(&fingerprint(0)) && shown.contains(&fingerprint(4000)));
     }
 
     #[test]
@@ -192,7 +329,7 @@ mod tests {
         assert_eq!(full.clone().text_declaring(&all[..2]).unwrap(), None);
         let next = declaring(full, &[all[0].clone(), all[DECLARED_MAX].clone()]);
         let merged = Revocations::parse(&Revocations::default().text_keeping(&next, NOW_MS).unwrap().unwrap()).unwrap();
-        assert_eq!(Vec::from_iter(all.iter().filter(|one| !merged.was_declared(one))), [&all[1]]);
+        assert_eq!(Vec::from_iter(all.iter().filter(|one| !merged.declared.contains(one))), [&all[1]]);
     }
 
     #[test]

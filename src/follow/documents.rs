@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use flotilla_raft::command::FollowAction;
 use flotilla_raft::follow::SourcePosition;
+use flotilla_raft::secrets::{AccountOrigin, SecretTerms};
 use flotilla_raft::{DocumentCondition, DocumentName};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
@@ -15,7 +16,7 @@ use super::protocol::{SourceDocuments, TEXTS_MAX};
 use crate::blocking::blocking;
 use crate::documents::block::Block;
 use crate::documents::revocations::Revocations;
-use crate::documents::{self, Document, parse_stored};
+use crate::documents::{self, Document, account_changes, parse_stored};
 
 /// How many documents one log entry has. Four of the largest fill it.
 const ONE_ENTRY: usize = 4;
@@ -68,6 +69,11 @@ impl Follower {
         let read = move |(name, is_copy): (DocumentName, bool)| {
             let (Some(text), own) = (texts.get(&name), here.text(&name)?) else { return Ok(None) };
             let cannot = || format!("cannot copy {name}; if the source runs a newer release, upgrade this site");
+            if name.kind() == "revocations" && here.registry.has_adopted_accounts()? {
+                // Apply adds the source's entries to the rows here.
+                let is_new = Revocations::parse(text).with_context(cannot)?.adds_to(&here.registry)?;
+                return if is_new { Ok(parse_stored(text).with_context(cannot)?.pop()) } else { Ok(None) };
+            }
             let text = merged(&name, text, own.as_deref().filter(|_| !is_copy), now_ms).with_context(cannot)?;
             let document = parse_stored(&text).with_context(cannot)?.pop().with_context(cannot)?;
             ensure!(document.name == name && document.level <= level, cannot());
@@ -86,7 +92,9 @@ impl Follower {
         if put.is_empty() && deleted.is_empty() {
             return Ok(());
         }
-        let command = documents::change(put, deleted, Some(DocumentCondition::UnchangedSince(read_at)), None);
+        let batch = documents::batch(put, deleted, Some(DocumentCondition::UnchangedSince(read_at)), None);
+        let terms = SecretTerms { origin: AccountOrigin::Copied, revives: false };
+        let command = account_changes::command(&self.site.consensus, batch, terms).await?;
         self.site.applied(self.site.consensus.propose(Uuid::new_v4(), command).await?).await.map(drop)
     }
 }

@@ -1,6 +1,6 @@
 //! What a site offers to a follower. A follower reads its own state in the same way, to compare the two. Everything here blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::follow::{FollowRecord, FollowRole, FollowScope, SourcePosition};
 use flotilla_raft::{Change, Changed, DocumentName, ManifestRecord, Place, Registry, RepositoryName};
@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::protocol::{EntryKey, SiteInfo, SourceEntry, SourceManifest, SourceRevision};
 use crate::documents::in_force::Upstreams;
+use crate::documents::revocations::{revocations_name, shown_text};
 use crate::documents::settings::Settings;
 use crate::documents::source::without_source;
 use crate::documents::upstreams::Upstream;
@@ -258,15 +259,19 @@ impl Offer {
 
     /// The text of one. It does not name the repository in Git that it came from, whose sync might prune it at the other site.
     pub(crate) fn text(&self, name: &DocumentName) -> Read<Option<String>> {
-        let version =
-            if self.kinds().contains(&name.kind()) { self.registry.document_at(name, u64::MAX)? } else { None };
-        Ok(version.and_then(|(_, version)| version.text).map(|text| without_source(&text)))
+        if !self.kinds().contains(&name.kind()) {
+            return Ok(None);
+        }
+        let stored = self.registry.document_at(name, u64::MAX)?.and_then(|(_, version)| version.text);
+        let text = if *name == revocations_name() { shown_text(&self.registry, stored)? } else { stored };
+        Ok(text.map(|text| without_source(&text)))
     }
 
     /// The digests of all these texts.
     pub(crate) fn documents(&self) -> Read<BTreeMap<DocumentName, Digest>> {
         let mut digests = BTreeMap::new();
-        for name in self.registry.document_names()? {
+        // Ended secrets are offered in the document `revocations`, even if none is stored.
+        for name in BTreeSet::from_iter(self.registry.document_names()?.into_iter().chain([revocations_name()])) {
             digests.extend(self.text(&name)?.map(|text| (name, Digest::of(Algorithm::Sha256, text.trim().as_bytes()))));
         }
         Ok(digests)

@@ -1,6 +1,7 @@
 //! Looks for problems: of the members, of the replicated state, and of this node.
 
 pub(crate) mod members;
+mod of_accounts;
 pub(crate) mod of_members;
 pub(crate) mod of_node;
 mod of_speed;

@@ -5,6 +5,7 @@ use flotilla_raft::{BLOCKS_MAX, DOCUMENTS_MAX, WholeState as _, level};
 use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
+use super::of_accounts::reused_secrets;
 use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
 use crate::timestamp::{expiry, now};
@@ -28,11 +29,15 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
         let remedy = format!("Get a new one with `flotilla robot token {name}`, or run `flotilla delete robot/{name}`");
         found.push(Problem::new(ProblemKind::RobotExpiring, &robot, message, remedy));
     }
+    found.extend(reused_secrets(node)?);
     for (name, flaw) in node.documents.flaws(node.consensus.registry())? {
         let remedy = format!("Correct what `flotilla get {name}` prints, and apply it again");
         found.push(Problem::new(ProblemKind::DocumentIneffective, &name, format!("{name}: {flaw}"), remedy));
     }
-    let names = node.documents.names(node.consensus.registry())?;
+    let mut names = node.documents.names(node.consensus.registry())?;
+    if node.consensus.level() >= level::ENDED_SECRETS {
+        names.retain(|name| name.kind() != "revocations");
+    }
     let blocks = names.iter().filter(|name| name.kind() == "block").count();
     found.extend(document_limits(names.len() - blocks, blocks, node.consensus.level()));
     found.extend(node.consensus.upgrade_waits_for().map(|reason| {

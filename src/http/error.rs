@@ -328,9 +328,10 @@ impl From<Refusal> for HttpError {
             }
             Refusal::InChange { number, refusal } => Self::from(*refusal).in_change(number),
             Refusal::NodeUnknown => Self::not_found(Code::Unsupported, message),
-            Refusal::OtherDraining { .. } | Refusal::NobodyRemains | Refusal::FollowConflict(_) => {
-                Self::conflict(message)
-            }
+            Refusal::OtherDraining { .. }
+            | Refusal::NobodyRemains
+            | Refusal::FollowConflict(_)
+            | Refusal::SecretsChanged => Self::conflict(message),
             Refusal::BlobInUse => {
                 // A deleted manifest counts as well if the blob was pushed again after it.
                 let message =

@@ -85,7 +85,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/token", CaughtUp, &[("GET", OPEN), ("POST", OPEN)]),
         Resource::new("/api/v1/account", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/account/password", CaughtUp, &[("PUT", OPEN)]).personal(),
-        Resource::new("/api/v1/revocations", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/revocations", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN), ("POST", ADMIN)]),
         Resource::new("/api/v1/access/explain", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/audit", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/cluster", Always, &[("GET", AUDIT)]),

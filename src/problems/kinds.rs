@@ -78,6 +78,8 @@ kinds! {
     ClientOverShare = "client_over_share",
     /// The last token of a robot has expired, or expires within a week.
     RobotExpiring = "robot_expiring",
+    /// Two robots have the same token, or an account has a password or token that has ended.
+    SecretReused = "secret_reused",
     /// An image in use will soon be refused, because its attestation becomes older than a policy allows.
     AttestationExpiring = "attestation_expiring",
     /// An exception in a policy has ended, or ends within a week.

@@ -131,7 +131,7 @@ fn a_source_undoes_nothing_that_was_done_in_an_emergency() -> Result<()> {
         let said = succeeds(cluster, &["apply", "-f", path(&file)?, "--prune", "--source", "git", "--diff"]).await?;
         ensure!(!said.contains("@@") && !said.contains("this removes"), "{said}");
         synced(cluster, "git", &["[]"]).await?;
-        has(&client, "block/b revocations/default").await?;
+        has(&client, "block/b").await?;
         ensure!(client.get("/api/v1/documents/block/b").await?.text().contains(&other));
         let (done, said) = sync(cluster, "git", &[&block(&[&ZEROS.replace('0', "2")])]).await?;
         ensure!(!done && said.contains("lacks a part of the block in force"), "{said}");
@@ -183,7 +183,9 @@ fn a_preview_changes_no_source_and_commands_keep_it() -> Result<()> {
         fs::write(folder.join("a.yaml"), "[]")?;
         ensure!(apply(&["--prune", "--yes"]).await?.contains("robot/ci deleted"));
         let said = succeeds(cluster, &["import", "--everything", path(&backup)?]).await?;
-        ensure!(said.contains("robot/ci: it had been deleted, and can log in again"), "{said}");
+        ensure!(said.contains("robot/ci: a revoked token is not restored"), "{said}");
+        let said = succeeds(cluster, &["import", "--everything", "--revive-secrets", path(&backup)?]).await?;
+        ensure!(said.contains("robot/ci: a token that had ended works again"), "{said}");
         Ok(())
     })
 }

@@ -14,6 +14,7 @@ use crate::records::{
     RepositoryDeletion, RepositoryRecord, RulesRecord, ShelvedBlob, SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
 use crate::reported::{ReportHead, ReportedImage};
+use crate::secrets::{AccountSecret, EndedRecord};
 use crate::state_machine::journal::envelopes;
 use crate::state_machine::{Layout, keys};
 use crate::state_store::{AppliedRow, Checksum};
@@ -147,6 +148,10 @@ impl Registry {
             self.verify_as::<Vec<Digest>>(key, stored)
         } else if key.starts_with(&keys::all_blocked()) {
             self.verify_as::<Vec<DocumentName>>(key, stored)
+        } else if key.starts_with(&keys::all_held_secrets()) {
+            self.verify_as::<Vec<AccountSecret>>(key, stored)
+        } else if key.starts_with(&keys::ended_record("")) {
+            self.verify_as::<EndedRecord>(key, stored)
         } else if is(keys::measured()) || is(keys::listed()) || is(keys::requeued()) {
             self.verify_as::<Vec<u8>>(key, stored)
         } else {

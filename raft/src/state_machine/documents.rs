@@ -8,15 +8,16 @@ use serde::de::DeserializeOwned;
 
 use super::{Applied, Reader, State, blocks, cursors, follows, garbage, keys, long_rows, reports};
 use crate::answer::{Outcome, Refusal};
-use crate::command::{DocumentChange, DocumentCondition};
+use crate::command::{DocumentBatch, DocumentChange, DocumentCondition};
 use crate::level;
 use crate::names::DocumentName;
 use crate::records::{DocumentVersion, RulesRecord, SpaceRecord};
 use crate::rules::{RuleSet, Rules, SpaceRules};
+use crate::secrets::affects_secrets;
 use crate::wire::{self, Kind};
 
-/// The largest number of documents. From [`level::BLOCK_ROOM`] on, blocks do not count. The history of deleted documents is kept
-/// until new ones need their room.
+/// The largest number of documents. From [`level::BLOCK_ROOM`] on, blocks do not count, and from [`level::ENDED_SECRETS`] on,
+/// neither does the document `revocations`. The history of deleted documents is kept until new ones need their room.
 pub const DOCUMENTS_MAX: usize = 1000;
 
 /// The largest number of blocks, from [`level::BLOCK_ROOM`] on. They are written in an emergency, so no other document may take
@@ -26,8 +27,34 @@ pub const BLOCKS_MAX: usize = 1000;
 /// The largest number of versions that are kept of a document.
 pub const VERSIONS_MAX: usize = 100;
 
-/// Puts and deletes documents: all of them or none.
+/// Puts and deletes documents for a command that says nothing about passwords and tokens.
 pub(super) fn change(
+    state: &mut State<'_>,
+    changes: &[DocumentChange],
+    condition: Option<DocumentCondition>,
+    rules: Option<&RuleSet>,
+    space: Option<&SpaceRules>,
+    blocked: &[(DocumentName, Vec<Digest>)],
+) -> Applied {
+    if state.level()? >= level::ENDED_SECRETS && changes.iter().any(|change| affects_secrets(&change.name)) {
+        return Ok(Err(Refusal::SecretsChanged));
+    }
+    write(state, changes, condition, rules, space, blocked)
+}
+
+/// Puts and deletes documents of any kind. The caller has applied the rule for passwords and tokens.
+pub(super) fn change_batch(state: &mut State<'_>, batch: &DocumentBatch) -> Applied {
+    let DocumentBatch { changes, condition, rules, space, blocks, retention_revision } = batch;
+    if let Some(known) = retention_revision
+        && let Some(refusal) = stale_retention(state, changes, *known)?
+    {
+        return Ok(Err(refusal));
+    }
+    write(state, changes, *condition, rules.as_deref(), space.as_deref(), blocks)
+}
+
+/// Puts and deletes documents: all of them or none.
+fn write(
     state: &mut State<'_>,
     changes: &[DocumentChange],
     condition: Option<DocumentCondition>,
@@ -150,7 +177,9 @@ fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
 fn make_room(state: &mut State<'_>, created: &BTreeSet<&DocumentName>) -> Result<Result<(), Refusal>, StorageError> {
     let has_block_room = state.level()? >= level::BLOCK_ROOM;
     let is_apart = |name: &DocumentName| has_block_room && name.kind() == "block";
-    let Some(documents) = displaced(state, created, DOCUMENTS_MAX, |name| !is_apart(name))? else {
+    let has_revocation_room = state.level()? >= level::ENDED_SECRETS;
+    let is_free = |name: &DocumentName| has_revocation_room && name.kind() == "revocations";
+    let Some(documents) = displaced(state, created, DOCUMENTS_MAX, |name| !is_apart(name) && !is_free(name))? else {
         return Ok(Err(Refusal::DocumentsFull { limit: DOCUMENTS_MAX as u32 }));
     };
     let Some(blocks) = displaced(state, created, BLOCKS_MAX, is_apart)? else {

@@ -8,6 +8,7 @@ use flotilla_storage::{Digest, Keyspace, StorageError};
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::Candidate;
 use crate::rules::Rules;
+use crate::secrets::Fingerprint;
 
 /// The largest value, or part of a value, in bytes. sled moves larger ones into files that it never syncs.
 pub(crate) const ROW_PART: usize = 4000;
@@ -222,6 +223,46 @@ pub(crate) fn all_blocked() -> Vec<u8> {
 /// The row with the blocks that stop a manifest.
 pub(crate) fn blocked(digest: &Digest) -> Vec<u8> {
     key(Keyspace::Meta, &[b"blocked/", &digest.to_key()])
+}
+
+/// The mark that the rows about the secrets of accounts are complete.
+pub(crate) fn accounts_adopted() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"accounts-adopted"])
+}
+
+/// The prefix of all [`held_secrets`] rows.
+pub(crate) fn all_held_secrets() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"secrets/"])
+}
+
+/// The row with the secrets that an account has.
+pub(crate) fn held_secrets(account: &DocumentName) -> Vec<u8> {
+    [all_held_secrets(), account.as_str().as_bytes().to_vec()].concat()
+}
+
+/// The prefix of the accounts that have a secret.
+pub(crate) fn secret_holders(fingerprint: Fingerprint) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"secret-held/", &fingerprint.0])
+}
+
+/// The row that exists if an account has a secret.
+pub(crate) fn secret_holder(fingerprint: Fingerprint, account: &DocumentName) -> Vec<u8> {
+    [secret_holders(fingerprint), account.as_str().as_bytes().to_vec()].concat()
+}
+
+/// The row with what has ended for an account.
+pub(crate) fn ended_record(account: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"ended/", account.as_bytes()])
+}
+
+/// The prefix of the accounts that have lost a secret.
+pub(crate) fn ended_secret(fingerprint: Fingerprint) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"secret-ended/", &fingerprint.0])
+}
+
+/// The row that exists if the [`ended_record`] of an account has a fingerprint.
+pub(crate) fn ended_for(fingerprint: Fingerprint, account: &str) -> Vec<u8> {
+    [ended_secret(fingerprint), account.as_bytes().to_vec()].concat()
 }
 
 /// The row with the size of everything that repositories hold.

@@ -5,6 +5,7 @@
 //! that our own data is damaged, and the node stops.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod accounts;
 mod blobs;
 mod blocks;
 mod cursors;
@@ -99,6 +100,8 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
                 None => documents::change(state, changes, *condition, rules.as_deref(), Some(space), blocks),
             }
         }
+        Command::AdoptAccounts { ended, held } => accounts::adopt(state, ended, held.as_deref()),
+        Command::ChangeAccounts(change) => accounts::change(state, change),
         Command::DeleteRepository { repository } => repositories::erase(state, repository),
         Command::ShelveRepository { repository } => repositories::shelve(state, repository),
         Command::ResumeDeletion { repository } => repositories::resume(state, repository),

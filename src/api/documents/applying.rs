@@ -2,7 +2,9 @@
 
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
+use flotilla_raft::command::DocumentBatch;
 use flotilla_raft::follow::FollowRole;
+use flotilla_raft::secrets::{AccountOrigin, SecretTerms};
 use flotilla_raft::{Command, DocumentCondition, DocumentName, Refusal, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
@@ -11,15 +13,19 @@ use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
 use crate::documents::delegation::is_retention;
 use crate::documents::follow::Follow;
-use crate::documents::in_force::DocumentError;
+use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
-use crate::documents::{self, Document, source};
+use crate::documents::screening::Screened;
+use crate::documents::{self, Document, account_changes};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
 
 /// How often a change of retention rules is tried while other nodes change other documents with such rules.
 const ATTEMPTS_MAX: usize = 50;
+
+/// How often a change is planned while others change the same passwords and tokens.
+const PLANS_MAX: usize = 3;
 
 /// A node changes retention rules for one request at a time, so that only nodes compete.
 static CHANGING_RETENTION: Mutex<()> = Mutex::const_new(());
@@ -31,16 +37,36 @@ pub(in crate::api) async fn change(node: &Node, command: Command) -> Result<u64,
     Ok(revision)
 }
 
+/// The response if a command for accounts cannot be made.
+pub(in crate::api) fn unavailable(error: anyhow::Error) -> HttpError {
+    HttpError::unavailable(format!("{error:#}"))
+}
+
+/// Plans and makes a change again if apply has found a conflict that the plan did not foresee.
+pub(super) async fn replanning<T>(attempt: impl AsyncFn() -> Result<T, HttpError>) -> Result<T, HttpError> {
+    for _ in 1..PLANS_MAX {
+        match attempt().await {
+            Err(error) if error.status_code() == StatusCode::CONFLICT => {}
+            result => return result,
+        }
+    }
+    attempt().await
+}
+
 /// Applies some documents and deletes others, in one change.
 pub(super) async fn commit(
     node: &Node,
     put: Vec<Document>,
     deleted: Vec<DocumentName>,
     condition: Option<DocumentCondition>,
+    secrets: SecretTerms,
 ) -> Result<u64, HttpError> {
+    let propose_batch = async |batch: DocumentBatch| {
+        change(node, account_changes::command(&node.consensus, batch, secrets).await.map_err(unavailable)?).await
+    };
     let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(is_retention);
     if !has_retention || !node.consensus.reaches_level(level::DELEGATIONS).await {
-        return change(node, documents::change(put, deleted, condition, None)).await;
+        return propose_batch(documents::batch(put, deleted, condition, None)).await;
     }
     let _turn = CHANGING_RETENTION.lock().await;
     let mut refusal = None;
@@ -51,7 +77,7 @@ pub(super) async fn commit(
         if let Some((_, error)) = refusal.take_if(|(before, _)| *before == known) {
             return Err(error);
         }
-        match change(node, documents::change(put.clone(), deleted.clone(), condition, Some((rules.space, known)))).await
+        match propose_batch(documents::batch(put.clone(), deleted.clone(), condition, Some((rules.space, known)))).await
         {
             Err(error) if error.status_code() == StatusCode::PRECONDITION_FAILED => refusal = Some((known, error)),
             result => return result,
@@ -108,11 +134,30 @@ pub(super) struct Terms {
     pub(super) unchanged_since: Option<u64>,
     /// Whether they come from a backup.
     pub(super) is_restored: bool,
+    /// Whether an administrator wants ended passwords and tokens back.
+    pub(super) revives_secrets: bool,
     pub(super) is_dry_run: bool,
 }
 
-/// Applies the documents that differ from the versions in force, and deletes others in the same change.
+impl Terms {
+    fn secrets(self) -> SecretTerms {
+        let origin = if self.is_restored { AccountOrigin::Restored } else { AccountOrigin::Applied };
+        SecretTerms { origin, revives: self.revives_secrets }
+    }
+}
+
+/// Applies the documents that differ from the versions in force, and deletes others in the same change. Passwords and tokens
+/// that an account cannot get are left out with a warning.
 pub(super) async fn put_on_terms(
+    node: &Node,
+    documents: Vec<Document>,
+    deleted: Vec<DocumentName>,
+    terms: Terms,
+) -> Result<Vec<ChangedDocument>, HttpError> {
+    replanning(async || Box::pin(put_once(node, documents.clone(), deleted.clone(), terms)).await).await
+}
+
+async fn put_once(
     node: &Node,
     documents: Vec<Document>,
     deleted: Vec<DocumentName>,
@@ -122,19 +167,19 @@ pub(super) async fn put_on_terms(
     let (registry, in_force, config) = (node.consensus.registry().clone(), node.documents.clone(), node.config.clone());
     let (now_ms, gone) = (node.consensus.now_ms(), deleted.clone());
     // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
-    let merged_at = documents.iter().any(|it| it.name.kind() == "revocations").then(|| node.consensus.applied_index());
+    let applied = node.consensus.applied_index();
+    let merged_at = documents.iter().any(|it| it.name.kind() == "revocations").then_some(applied);
     let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
     let (mut changes, differing) = blocking_http(move || {
         check_follows(&registry, &documents, &gone)?;
         let defined = in_force.defined_with(&registry, &documents)?;
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
+        let Screened { documents, rewritten, skipped, warnings: mut about_secrets } =
+            Screened::new(&registry, documents, &gone, terms.secrets())?;
+        let mut about_secrets = |name: &DocumentName| about_secrets.remove(name).unwrap_or_default();
         for mut document in documents {
-            // An old backup or an old file must not make tokens valid again.
             if document.name.kind() == "revocations" {
-                let (new, old) =
-                    (Revocations::parse(&document.text).map_err(refused)?, in_force.revocations(&registry)?);
-                document.text =
-                    new.text_keeping(&old.unwrap_or_default(), now_ms).map_err(refused)?.unwrap_or(document.text);
+                keep_revocations(&registry, &in_force, &mut document, now_ms)?;
             }
             let flaw = document
                 .flaw
@@ -148,10 +193,18 @@ pub(super) async fn put_on_terms(
             }
             let (revision, result) = compare(&registry, &document, terms)?;
             let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names));
-            let revived = if terms.is_restored { source::revived(&registry, &document)? } else { None };
-            let warnings = warnings.chain(document.references.folders(&registry)?).chain(revived).collect();
-            changes.push(ChangedDocument { warnings, ..ChangedDocument::new(document.name.clone(), revision, result) });
+            let mut change = ChangedDocument::new(document.name.clone(), revision, result);
+            change.warnings.extend(warnings.chain(document.references.folders(&registry)?));
+            change.warnings.extend(about_secrets(&document.name));
+            if terms.is_dry_run && rewritten.contains(&document.name) {
+                change.text = Some(document.text.clone());
+            }
+            changes.push(change);
             differing.extend((result != DocumentResult::Unchanged).then_some(document));
+        }
+        for name in skipped {
+            let warnings = Vec::from_iter(about_secrets(&name));
+            changes.push(ChangedDocument { warnings, ..ChangedDocument::new(name, applied, DocumentResult::Skipped) });
         }
         Ok::<_, HttpError>((changes, differing))
     })
@@ -161,7 +214,8 @@ pub(super) async fn put_on_terms(
         return Ok(changes);
     }
     require_level(node, differing.iter().map(|document| document.level).max().unwrap_or_default()).await?;
-    let made: Vec<_> = changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged).collect();
+    let is_made = |result| !matches!(result, DocumentResult::Unchanged | DocumentResult::Skipped);
+    let made: Vec<_> = changes.iter_mut().filter(|change| is_made(change.result)).collect();
     let condition = match (terms.expected, terms.unchanged_since, made.as_slice()) {
         (Some(expected), ..) => Some(DocumentCondition::At(expected)),
         (_, Some(_), [only]) if deleted.is_empty() => Some(DocumentCondition::At(only.revision)),
@@ -170,9 +224,33 @@ pub(super) async fn put_on_terms(
             since.filter(|_| node.consensus.level() >= level::UNCHANGED_SINCE).map(DocumentCondition::UnchangedSince)
         }
     };
-    let revision = commit(node, differing, deleted, condition).await?;
+    let revision = commit(node, differing, deleted, condition, terms.secrets()).await?;
     made.into_iter().for_each(|change| change.revision = revision);
     Ok(changes)
+}
+
+/// Gives the document `revocations` the text to store: an old backup or an old file must not make tokens valid again. Blocks.
+fn keep_revocations(
+    registry: &Registry,
+    in_force: &InForce,
+    document: &mut Document,
+    now_ms: u64,
+) -> Result<(), HttpError> {
+    let new = Revocations::parse(&document.text).map_err(refused)?;
+    let Some(old) = in_force.revocations(registry)? else { return Ok(()) };
+    let text = if !registry.has_adopted_accounts()? {
+        new.text_keeping(&old, now_ms).map_err(refused)?
+    } else if new.adds_to(registry)? {
+        // Apply adds it to the rows.
+        None
+    } else {
+        // With the stored text, it counts as unchanged.
+        registry.document_version(&document.name, None)?.and_then(|(_, version)| version.text)
+    };
+    if let Some(text) = text {
+        document.text = text;
+    }
+    Ok(())
 }
 
 /// Refuses two documents that would follow the same repository. The second would never take effect. Blocks.

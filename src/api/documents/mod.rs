@@ -7,7 +7,8 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentCondition, DocumentName, DocumentVersion, WholeState as _};
+use flotilla_raft::secrets::SecretTerms;
+use flotilla_raft::{DocumentCondition, DocumentName, DocumentVersion, WholeState as _, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -15,6 +16,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
+use crate::documents::revocations::shown_text;
 use crate::documents::source::is_empty_list;
 use crate::documents::{CHANGE_MAX, Document, parse_stored};
 use crate::http::body::read_body;
@@ -26,8 +28,8 @@ use crate::node::Node;
 use crate::oci::past;
 use crate::timestamp::rfc3339;
 use crate::values::text;
-use applying::{Terms, commit, put_on_terms};
-pub(super) use applying::{change, explained, put_all, retention_with};
+use applying::{Terms, commit, put_on_terms, replanning};
+pub(super) use applying::{change, explained, put_all, retention_with, unavailable};
 
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
@@ -108,7 +110,7 @@ pub(crate) enum DocumentResult {
     /// The document was the same before, so nothing was written.
     Unchanged,
     Deleted,
-    /// A source declares the document, but it was not applied. A warning says why.
+    /// The change was not made. A warning says why.
     Skipped,
 }
 
@@ -138,13 +140,15 @@ async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<H
     Ok(at_revision(revision, freshness, &DocumentVersions { revision, versions }))
 }
 
-/// Applies one or more documents: all of them or none. Other documents do not change.
+/// Applies one or more documents: all of them or none. Other documents do not change. Passwords and tokens that have ended are
+/// left out with a warning.
 #[utoipa::path(
     params(
         ("if-match" = Option<String>, Header, description = "Only change the documents if each has this `ETag`"),
         ("if-none-match" = Option<String>, Header, description = "`*`: only if none of the documents exists"),
         ("restore" = Option<bool>, Query,
             description = "The documents come from a backup: accept whatever an earlier release accepted"),
+        ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have ended"),
         ("unchanged_since" = Option<u64>, Query,
             description = "Only change the documents if none was applied or deleted after this revision"),
     ),
@@ -166,9 +170,14 @@ async fn put_documents(
 ) -> Result<HttpResponse, HttpError> {
     let expected = revision::expected(&request)?;
     let is_restored = query(&request, "restore").is_some_and(|value| value == "true");
-    let terms = Terms { expected, unchanged_since: unchanged_since(&request)?, is_restored, ..Terms::default() };
+    let unchanged_since = unchanged_since(&request)?;
+    let terms = Terms { expected, unchanged_since, is_restored, revives_secrets: revives(&request), is_dry_run: false };
     let documents = documents_in(&node, &request, payload).await?;
     Ok(changed(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
+}
+
+fn revives(request: &HttpRequest) -> bool {
+    query(request, "revive_secrets").is_some_and(|value| value == "true")
 }
 
 fn unchanged_since(request: &HttpRequest) -> Result<Option<u64>, HttpError> {
@@ -264,7 +273,17 @@ async fn delete_document(
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
     let (document, expected) = (name(path)?, revision::expected(&request)?);
-    let revision = commit(&node, Vec::new(), vec![document.clone()], expected.map(DocumentCondition::At)).await?;
+    if document.kind() == "revocations" && node.consensus.level() >= level::ENDED_SECRETS {
+        node.consensus.read_barrier().await?;
+        let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
+        let (revision, _) = stored.ok_or_else(|| unknown(&document))?;
+        let mut skipped = ChangedDocument::new(document, revision, DocumentResult::Skipped);
+        skipped.warnings.push("revocations are permanent: the users can log in again and make new tokens".to_owned());
+        return Ok(changed(&node, vec![skipped]).await);
+    }
+    let condition = expected.map(DocumentCondition::At);
+    let delete = async || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default()).await;
+    let revision = replanning(delete).await?;
     Ok(changed(&node, vec![ChangedDocument::new(document, revision, DocumentResult::Deleted)]).await)
 }
 
@@ -298,12 +317,14 @@ async fn document_history(node: web::Data<Node>, path: web::Path<(String, String
     Ok(at_revision(revision, freshness, &DocumentVersions { revision, versions }))
 }
 
-/// Restores the version of a document that was in force at a revision.
+/// Restores the version of a document that was in force at a revision. Passwords and tokens that have ended are left out with a
+/// warning.
 #[utoipa::path(
     params(
         ("kind" = String, Path),
         ("name" = String, Path),
         ("if-match" = Option<String>, Header, description = "Only change the document if it has this `ETag`"),
+        ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have ended"),
     ),
     request_body(content = DocumentRollback),
     responses(
@@ -328,7 +349,8 @@ async fn roll_document_back(
     let missing = || HttpError::not_found(Code::Unsupported, format!("{name} did not exist at revision {revision}"));
     let (_, text) = text_at(&node, &name, revision).await?.ok_or_else(missing)?;
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
-    Ok(changed(&node, put_all(&node, documents, expected).await?).await)
+    let terms = Terms { expected, revives_secrets: revives(&request), ..Terms::default() };
+    Ok(changed(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
 }
 
 async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
@@ -364,8 +386,12 @@ pub(super) async fn text_at(
     revision: u64,
 ) -> Result<Option<(u64, String)>, HttpError> {
     let (registry, name) = (node.consensus.registry().clone(), name.clone());
-    let found = blocking_http(move || registry.document_at(&name, revision)).await?;
-    Ok(found.and_then(|(began, version)| Some((began, version.text?))))
+    blocking_http(move || {
+        let Some((began, version)) = registry.document_at(&name, revision)? else { return Ok(None) };
+        let text = if name.kind() == "revocations" { shown_text(&registry, version.text)? } else { version.text };
+        Ok::<_, StorageError>(text.map(|text| (began, text)))
+    })
+    .await
 }
 
 fn name(path: web::Path<(String, String)>) -> Result<DocumentName, HttpError> {

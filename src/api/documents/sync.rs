@@ -7,7 +7,7 @@ use flotilla_raft::level;
 use super::applying::{Terms, put_on_terms};
 use super::{ChangedDocument, DocumentChanges, DocumentResult, changed, documents_or_none, refused, unchanged_since};
 use crate::documents::Document;
-use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning};
+use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning, declaring};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
 use crate::node::Node;
@@ -43,28 +43,33 @@ pub(super) async fn sync_documents(
     let documents = documents_or_none(&node, &request, payload, true).await?;
     node.consensus.read_barrier().await?;
     let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
-    let plan = blocking_http(move || match source.plan(&registry, documents) {
+    let has_no_rows = (level::SIGN_ON..level::ENDED_SECRETS).contains(&node.consensus.level());
+    let plan = move || {
+        let mut plan = source.plan(&registry, documents)?;
+        if has_no_rows {
+            let revocations = declaring(&registry, &plan.put)?;
+            plan.put.extend(revocations);
+        }
+        Ok::<_, SyncError>(plan)
+    };
+    let plan = blocking_http(move || match plan() {
         Ok(plan) => Ok(plan),
         Err(SyncError::Storage(error)) => Err(error.into()),
         Err(SyncError::Refused(reason)) => Err(refused(reason)),
     });
-    let SyncPlan { mut put, deleted, warnings, revocations } = plan.await?;
+    let SyncPlan { put, deleted, warnings } = plan.await?;
     // With 503, a pipeline would wait for something that only a person may do.
     if let Some(Document { name, .. }) = put.iter().find(|document| document.level > node.consensus.level()) {
         return Err(HttpError::conflict(format!(
             "{name} needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again"
         )));
     }
-    put.extend(revocations.filter(|_| node.consensus.level() >= level::SIGN_ON));
     let terms = Terms { unchanged_since: Some(since.unwrap_or(applied).min(applied)), is_dry_run, ..Terms::default() };
     let mut changes = put_on_terms(&node, put, deleted, terms).await?;
     changes.retain(|change| change.document.kind() != "revocations");
-    for SyncWarning { document, reason, text } in warnings {
+    for SyncWarning { document, reason } in warnings {
         match changes.iter_mut().find(|change| change.document == document) {
-            Some(change) => {
-                change.warnings.push(reason);
-                change.text = change.text.take().or(text).filter(|_| is_dry_run);
-            }
+            Some(change) => change.warnings.push(reason),
             None => {
                 let skipped = ChangedDocument::new(document, applied, DocumentResult::Skipped);
                 changes.push(ChangedDocument { warnings: vec![reason], ..skipped });

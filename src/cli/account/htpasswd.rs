@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use serde_json::json;
 
-use super::{name, put_text};
-use crate::api::documents::DocumentVersions;
+use super::{name, send_accounts};
+use crate::api::documents::{DocumentChanges, DocumentResult, DocumentVersions};
 use crate::cli::api::Query;
+use crate::cli::documents::tell_warnings;
 use crate::cli::output::complain;
 use crate::documents::account::{User, is_bcrypt, is_name, user_name};
 use crate::documents::join;
@@ -16,7 +17,8 @@ use crate::values::{path, text};
 
 /// Create users from an htpasswd file of distribution or zot. They keep their passwords.
 ///
-/// The hashes must be bcrypt, as `htpasswd -B` writes them. Users that exist already are left as they are.
+/// The hashes must be bcrypt, as `htpasswd -B` writes them. Users that exist already are left as they are. A user whose
+/// password has ended here is skipped.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Import {
     /// The file, or - for standard input
@@ -27,13 +29,17 @@ pub(in crate::cli) struct Import {
     #[arg(long = "group", value_name = "GROUP", value_parser = name)]
     groups: Vec<String>,
 
+    /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
+    #[arg(long)]
+    revive_secrets: bool,
+
     #[command(flatten)]
     query: Query,
 }
 
 impl Import {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let Self { file, groups, query } = self;
+        let Self { file, groups, revive_secrets, query } = self;
         let text = if file.as_os_str() == "-" { text::read_stdin()? } else { text::read(&file)? };
         let (users, flaws) = parse(&text, &groups);
         flaws.iter().for_each(complain);
@@ -42,16 +48,26 @@ impl Import {
         let (known, _) = query.node.get::<DocumentVersions>("/api/v1/documents").await?;
         let known = known.versions.iter().map(|version| &version.document).filter(|name| name.kind() == "user");
         let known: BTreeSet<&str> = known.map(|document| document.name()).collect();
-        let (kept, created): (Vec<User>, Vec<User>) = users.into_iter().partition(|user| known.contains(&*user.name));
+        let (kept, mut created): (Vec<User>, Vec<User>) =
+            users.into_iter().partition(|user| known.contains(&*user.name));
+        let mut skipped = Vec::new();
         if !created.is_empty() {
             let texts = created.iter().map(serde_saphyr::to_string).collect::<Result<Vec<_>, _>>()?;
-            put_text(&query.node, join(texts), None).await?;
+            let response = send_accounts(&query.node, join(texts), None, revive_secrets).await?;
+            for change in response.json::<DocumentChanges>().await?.changes {
+                tell_warnings(&change);
+                if change.result == DocumentResult::Skipped {
+                    skipped.push(change.document.name().to_owned());
+                }
+            }
+            created.retain(|user| !skipped.contains(&user.name));
         }
         let [created, kept] = [created, kept].map(|users| Vec::from_iter(users.into_iter().map(|user| user.name)));
-        query.show(&json!({ "created": created, "kept": kept }), |_| {
+        query.show(&json!({ "created": created, "kept": kept, "skipped": skipped }), |_| {
             let created = created.iter().map(|name| format!("created user {name}"));
             let kept = kept.iter().map(|name| format!("kept the existing user {name}"));
-            Vec::from_iter(created.chain(kept)).join("\n")
+            let skipped = skipped.iter().map(|name| format!("skipped user {name}"));
+            Vec::from_iter(created.chain(kept).chain(skipped)).join("\n")
         })
     }
 }

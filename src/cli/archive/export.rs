@@ -15,7 +15,7 @@ use futures::{future, stream};
 use reqwest::{Method, StatusCode};
 
 use super::layout::{
-    BLOB, BLOCKED_TAGS, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, EXPORTS, INDEX, Index, LOST,
+    BLOB, BLOCKED_TAGS, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, ENDED, EXPORTS, INDEX, Index, LOST,
     LOST_MANIFESTS, OCI_INDEX, PART, REVISION,
 };
 use super::list::ListExports;
@@ -29,6 +29,7 @@ use crate::cli::documents;
 use crate::cli::input;
 use crate::cli::output::{Format, complain, counted, say};
 use crate::documents::block::Block;
+use crate::documents::revocations::NO_REVOCATIONS;
 use crate::timestamp::{now, rfc3339};
 use images::{Contents, Listing, ManifestTarget};
 
@@ -211,8 +212,8 @@ impl Export {
         let needed_bytes = needed.iter().map(|(_, (_, size))| size).sum();
         let Some(lost_blobs) = blobs::copy(&self.node, archive, needed, needed_bytes).await? else { return Ok(None) };
         if self.everything {
-            let texts = documents::texts(&self.node, None, Some(listing.revision)).await?;
-            listing.manifests.extend(self.put_with_tags(archive, DOCUMENTS, texts).await?);
+            let entry = self.put_all_documents(archive, listing.revision).await?;
+            listing.manifests.extend(entry);
         }
         let blocks = listing.blocks.iter().cloned().collect();
         listing.manifests.extend(self.put_with_tags(archive, BLOCKS, blocks).await?);
@@ -223,6 +224,23 @@ impl Export {
         ensure!(!listing.contents().any(is_gone), "blobs were deleted from {archive} during the export: run it again");
         let size_bytes = needed_bytes - lost_blobs.iter().map(|blob| listing.blobs[blob].1).sum::<u64>();
         Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes }))
+    }
+
+    /// Writes the documents of a revision, and notes the passwords and tokens that have ended.
+    async fn put_all_documents(&self, archive: &Archive, revision: u64) -> anyhow::Result<Option<Descriptor>> {
+        let mut texts = documents::texts(&self.node, None, Some(revision)).await?;
+        let ended = super::ended::fetch(&self.node).await.context("cannot read the revocations")?;
+        if ended.is_empty() {
+            return self.put_with_tags(archive, DOCUMENTS, texts).await;
+        }
+        if texts.is_empty() {
+            texts.push(NO_REVOCATIONS.to_owned());
+        }
+        let mut entry = self.put_with_tags(archive, DOCUMENTS, texts).await?;
+        if let Some(entry) = &mut entry {
+            entry.annotations.insert(ENDED.into(), serde_json::to_string(&ended)?);
+        }
+        Ok(entry)
     }
 
     /// Writes documents, and notes the exported tags that have named the images of the blocks among them.

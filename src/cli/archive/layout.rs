@@ -49,6 +49,10 @@ pub(super) const ABSENT: &str = "flotilla.absent";
 /// in the documents, which earlier releases could not read otherwise.
 pub(super) const BLOCKED_TAGS: &str = "flotilla.blocked-tags";
 
+/// The annotation of an entry with documents: the revocations and the ended passwords and tokens of all accounts, in JSON. The
+/// document `revocations` has no room for all of them.
+pub(super) const ENDED: &str = "flotilla.ended";
+
 /// The annotation of a manifest that came from an upstream: `true`, or [`UNKNOWN`].
 pub(super) const FETCHED: &str = "flotilla.fetched";
 

@@ -3,6 +3,7 @@
 //! An archive is an OCI image layout. Its `index.json` names every tag and manifest as `repository:tag` and
 //! `repository@digest`. `exports/` has one such index for each export.
 
+mod ended;
 mod export;
 mod holdings;
 mod import;

@@ -1,5 +1,6 @@
 //! Who may do what: accounts, access tokens and access rules, on real nodes.
 
+mod ended;
 mod hidden;
 mod https;
 mod records;
@@ -45,6 +46,8 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("DELETE", "/v2/{repository}/blobs/uploads/{id}", "push"),
     ("GET", "/api/v1/account", "login"),
     ("PUT", "/api/v1/account/password", "login"),
+    ("GET", "/api/v1/revocations", "audit"),
+    ("PUT", "/api/v1/revocations", "admin"),
     ("POST", "/api/v1/revocations", "admin"),
     ("GET", "/api/v1/access/explain", "login"),
     ("GET", "/api/v1/admission/explain", "audit"),

@@ -152,6 +152,7 @@ fn sessions_and_tokens_do_no_more_than_they_should() -> Result<()> {
         a_token_makes_no_other(&setup).await.context("further tokens")?;
         a_revocation_ends_everything(&setup).await.context("revocations")?;
         a_token_expires(&setup).await.context("expiry")?;
+        tokens_do_not_return_with_their_issuer(&setup).await.context("a deleted issuer")?;
         all_works_while_the_issuer_hangs(&mut setup).await.context("without the issuer")
     })
 }
@@ -227,6 +228,13 @@ async fn a_token_expires(setup: &Setup<'_>) -> Result<()> {
     let refused = until_ok(SOON, "it expires", async || Ok(personal.get("/v2/").await?.expect(&[401])?)).await?;
     ensure!(refused.text().contains("expired") && refused.text().contains("/ui/account"), "{}", refused.text());
     setup.root.apply(&documents).await.map(drop)
+}
+
+async fn tokens_do_not_return_with_their_issuer(setup: &Setup<'_>) -> Result<()> {
+    let personal = setup.client(&setup.visitor("alice").await?.token(setup.url(0)).await?);
+    setup.root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
+    setup.root.apply(&setup.issuer.documents(REGISTRY)).await?;
+    says(personal.get("/v2/").await?, 401, "was revoked")
 }
 
 async fn all_works_while_the_issuer_hangs(setup: &mut Setup<'_>) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Runs commands on a state in memory.
 
+mod accounts;
 mod follows;
 mod memory;
 mod scenario;

@@ -7,16 +7,17 @@ use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::rules::glob;
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest};
-use reqwest::Method;
+use reqwest::{Method, RequestBuilder};
 
 use super::options::Import;
 use crate::api::blocks::BlockedTags;
 use crate::api::documents::DocumentChanges;
 use crate::cli::api::Failure;
+use crate::cli::archive::ended;
 use crate::cli::archive::layout::{BLOCKED_TAGS, Descriptor, Destination};
 use crate::cli::archive::store::Archive;
 use crate::cli::block;
-use crate::cli::documents::tell_warnings;
+use crate::cli::documents::{reviving, tell_warnings};
 use crate::cli::output::{complain, counted, say};
 use crate::documents::account::is_account;
 use crate::documents::block::{Block, DIGESTS_MAX};
@@ -69,9 +70,11 @@ impl Import {
             let applied = self.apply_block(&Block::parse(&document.text)?, &document.text, entry).await;
             applied.with_context(|| format!("cannot apply {}", document.name))?;
         }
+        ended::restore(&self.node, entry, &others).await.context("cannot restore the revocations")?;
         if !others.is_empty() {
             let text = join(others.into_iter().map(|document| document.text));
-            let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", |request| request.body(text));
+            let fill = |request: RequestBuilder| reviving(request.body(text), self.revive_secrets);
+            let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", fill);
             let DocumentChanges { changes, .. } = put.await.context("cannot apply the documents")?.json().await?;
             changes
                 .iter()

@@ -48,6 +48,10 @@ pub(in crate::cli) struct Import {
     #[arg(long)]
     pub(super) everything: bool,
 
+    /// Also apply passwords and tokens that have ended. Without this, they are left out with a warning
+    #[arg(long, requires = "everything")]
+    pub(super) revive_secrets: bool,
+
     #[command(flatten)]
     pub(super) format: Format,
 

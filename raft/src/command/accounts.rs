@@ -1,0 +1,62 @@
+//! The command that changes accounts.
+
+use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
+
+use super::{DocumentChange, DocumentCondition};
+use crate::names::DocumentName;
+use crate::rules::{RuleSet, SpaceRules};
+use crate::secrets::{EndedRecords, HeldSecrets, SecretTerms};
+
+/// Documents to put and delete in one step, with everything that apply needs to know about their texts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DocumentBatch {
+    /// The documents. Each is named once.
+    pub changes: Vec<DocumentChange>,
+    /// Applied only if each document meets this condition.
+    pub condition: Option<DocumentCondition>,
+    /// The new rules for apply, if the settings are among the documents.
+    pub rules: Option<Box<RuleSet>>,
+    /// The new rules about space, if a document about retention is among them.
+    pub space: Option<Box<SpaceRules>>,
+    /// The manifests that each block stops from now on; none if it is deleted.
+    pub blocks: Vec<(DocumentName, Vec<Digest>)>,
+    /// Applied only if this is still the revision of the last change to any document about retention.
+    pub retention_revision: Option<u64>,
+}
+
+/// A change of documents that can end passwords and tokens.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountsChange {
+    /// The documents, of any kinds. There may be none.
+    pub documents: DocumentBatch,
+    /// The secrets of each user and robot among them, after the change.
+    pub held: Vec<HeldSecrets>,
+    /// How the rule for secrets applies.
+    pub terms: SecretTerms,
+    /// The users and issuers whose personal tokens and sessions end, named as in [`EndedRecords`].
+    pub revoked: Vec<String>,
+    /// The time of these revocations, in milliseconds since the Unix epoch. The clock of the state would not do: it never
+    /// recovers from a wrong date.
+    pub now_ms: u64,
+    /// What has ended according to a backup or another site.
+    pub ended: EndedRecords,
+}
+
+/// The approximate size of the secrets of an account, or of a revocation, in bytes.
+const ACCOUNT_BYTES: usize = 320;
+
+impl AccountsChange {
+    pub(super) fn bulk_bytes(&self) -> usize {
+        let DocumentBatch { changes, space, .. } = &self.documents;
+        let texts: usize = changes.iter().filter_map(|change| change.text.as_ref()).map(String::len).sum();
+        let retained = space.iter().flat_map(|space| &space.retained).map(|rule| rule.repositories.len() + 24);
+        2 * texts + retained.sum::<usize>() + secrets_bytes(&self.held, &self.ended)
+    }
+}
+
+/// The approximate size of these lists, in bytes.
+pub(super) fn secrets_bytes(held: &[HeldSecrets], ended: &EndedRecords) -> usize {
+    let fingerprints: usize = ended.values().map(|record| size_of_val(&record.fingerprints[..])).sum();
+    (held.len() + ended.len()) * ACCOUNT_BYTES + fingerprints
+}

@@ -1,0 +1,77 @@
+//! The passwords and tokens that accounts have, and what has ended.
+
+use flotilla_storage::StorageError;
+
+use super::Registry;
+use crate::names::DocumentName;
+use crate::secrets::{AccountSecret, EndedRecord, EndedRecords, Fingerprint, SecretIndex};
+use crate::state_machine::keys;
+
+impl Registry {
+    /// Whether the rows about secrets are complete. Until then, only the documents and their history are.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn has_adopted_accounts(&self) -> Result<bool, StorageError> {
+        Ok(self.store.get(&keys::accounts_adopted())?.is_some())
+    }
+
+    /// What has ended for one account, which is named as in [`EndedRecords`].
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn ended_record(&self, account: &str) -> Result<EndedRecord, StorageError> {
+        Ok(self.row(&keys::ended_record(account))?.unwrap_or_default())
+    }
+
+    /// Visits the records of the accounts after `after`, in order, for as long as `visit` returns `true`. Accounts are named as
+    /// in [`EndedRecords`].
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn each_ended_record(
+        &self,
+        after: &str,
+        mut visit: impl FnMut(String, EndedRecord) -> bool,
+    ) -> Result<(), StorageError> {
+        let prefix = keys::ended_record("");
+        let mut after = keys::ended_record(after);
+        while let Some((key, stored)) = self.store.scan(&prefix, Some(after.as_slice()), 1)?.pop() {
+            if let Some(record) = self.scanned(&key, &stored)?
+                && !visit(keys::text_after(&key, prefix.len())?, record)
+            {
+                break;
+            }
+            after = key;
+        }
+        Ok(())
+    }
+
+    /// The records of all accounts.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn ended_records(&self) -> Result<EndedRecords, StorageError> {
+        let mut records = EndedRecords::new();
+        self.each_ended_record("", |account, record| {
+            records.insert(account, record);
+            true
+        })?;
+        Ok(records)
+    }
+}
+
+impl SecretIndex for Registry {
+    fn held_by(&self, account: &DocumentName) -> Result<Vec<AccountSecret>, StorageError> {
+        Ok(self.row(&keys::held_secrets(account))?.unwrap_or_default())
+    }
+
+    fn holders(&self, fingerprint: Fingerprint, limit: usize) -> Result<Vec<DocumentName>, StorageError> {
+        let prefix = keys::secret_holders(fingerprint);
+        self.store.scan(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+    }
+
+    fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
+        Ok(!self.store.scan(&keys::ended_secret(fingerprint), None, 1)?.is_empty())
+    }
+}

@@ -1,0 +1,199 @@
+//! The passwords and tokens of accounts, and the rule for them: one that has ended does not come back, and a token belongs to
+//! one robot (invariant I41, docs/adr/0028).
+//!
+//! Apply enforces [`objections`]. The proposing node calls the same function first, to leave out what would be refused.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use flotilla_storage::StorageError;
+use serde::{Deserialize, Serialize};
+
+use crate::names::DocumentName;
+
+/// The most fingerprints that are kept of one account. Beyond that, it loses its own oldest ones.
+pub const ENDED_MAX: usize = 4000;
+
+/// Stands for the hash of a password or a token. It is the same in every cluster, and reveals nothing about the hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Fingerprint(pub [u8; 8]);
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:016x}", u64::from_be_bytes(self.0))
+    }
+}
+
+impl FromStr for Fingerprint {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match u64::from_str_radix(text, 16) {
+            Ok(number) if text.len() == 16 => Ok(Self(number.to_be_bytes())),
+            _ => Err("expected 16 hexadecimal digits"),
+        }
+    }
+}
+
+/// The password of a user, or a token of a robot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountSecret {
+    /// The fingerprint of its hash alone, which stays the same under another name.
+    pub plain: Fingerprint,
+    /// The fingerprint of its hash and the name of the account.
+    pub named: Fingerprint,
+}
+
+/// The secrets that an account has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldSecrets {
+    /// The document of a user or a robot.
+    pub account: DocumentName,
+    /// Empty if the account is deleted.
+    pub secrets: Vec<AccountSecret>,
+}
+
+/// What has ended for one account. Two of these merge in any order: the later time and all fingerprints count.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndedRecord {
+    /// When its personal tokens and sessions were last revoked, in milliseconds since the Unix epoch; 0 if never.
+    pub revoked_ms: u64,
+    /// Both fingerprints of each password or token that it has lost, oldest first.
+    pub fingerprints: Vec<Fingerprint>,
+}
+
+/// Records by account: `user/NAME`, `robot/NAME`, `user/ISSUER/NAME`, `issuer/NAME` for all users of an issuer, or
+/// [`UNKNOWN_ACCOUNT`].
+pub type EndedRecords = BTreeMap<String, EndedRecord>;
+
+/// Owns the fingerprints in a document `revocations`, which does not name their accounts. Such a document also lists secrets
+/// that are still valid, so a fingerprint only counts as ended if no account has it.
+pub const UNKNOWN_ACCOUNT: &str = "revocations/default";
+
+/// Where accounts come from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountOrigin {
+    /// A person, a file or an earlier version.
+    #[default]
+    Applied,
+    /// A backup. Its accounts may share a secret, as they did when it was written.
+    Restored,
+    /// Another site, which has applied the rule itself.
+    Copied,
+}
+
+/// How the rule applies to a change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretTerms {
+    /// Where the accounts come from.
+    pub origin: AccountOrigin,
+    /// Whether an administrator wants ended secrets back.
+    pub revives: bool,
+}
+
+/// Why an account cannot get a secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SecretObjection {
+    /// The account.
+    pub account: DocumentName,
+    /// The secret.
+    pub secret: AccountSecret,
+    /// The robot that has this token; `None` if the secret has ended.
+    pub owner: Option<DocumentName>,
+}
+
+/// What is known about secrets.
+pub trait SecretIndex {
+    /// The secrets that an account has now.
+    ///
+    /// # Errors
+    /// Damaged data.
+    fn held_by(&self, account: &DocumentName) -> Result<Vec<AccountSecret>, StorageError>;
+
+    /// Up to `limit` of the accounts that have a secret with this fingerprint now.
+    ///
+    /// # Errors
+    /// Damaged data.
+    fn holders(&self, fingerprint: Fingerprint, limit: usize) -> Result<Vec<DocumentName>, StorageError>;
+
+    /// Whether any account has lost a secret with this fingerprint.
+    ///
+    /// # Errors
+    /// Damaged data.
+    fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError>;
+}
+
+/// How many robots with the same token are compared.
+const HOLDERS_MAX: usize = 100;
+
+/// Whether the secrets of this account are tokens, which say by themselves who logs in.
+pub fn has_tokens(account: &DocumentName) -> bool {
+    account.kind() == "robot"
+}
+
+/// Whether a change of this document can end a secret or bring one back. From [`crate::level::ENDED_SECRETS`] on, only
+/// [`crate::Command::ChangeAccounts`] changes such a document.
+pub fn affects_secrets(document: &DocumentName) -> bool {
+    matches!(document.kind(), "user" | "robot" | "issuer" | "revocations")
+}
+
+/// The secrets that these accounts cannot get in one change. An account can always keep what it has.
+///
+/// # Errors
+/// Damaged data.
+pub fn objections(
+    index: &dyn SecretIndex,
+    accounts: &[HeldSecrets],
+    terms: SecretTerms,
+) -> Result<Vec<SecretObjection>, StorageError> {
+    let mut found = Vec::new();
+    if terms.origin == AccountOrigin::Copied {
+        return Ok(found);
+    }
+    let changed = BTreeMap::from_iter(accounts.iter().map(|held| (&held.account, &held.secrets)));
+    let mut claimed = BTreeMap::new();
+    for HeldSecrets { account, secrets } in accounts {
+        let current = index.held_by(account)?;
+        for &secret in secrets.iter().filter(|secret| !current.contains(secret)) {
+            if !terms.revives && is_ended(index, account, secret, terms.origin)? {
+                found.push(SecretObjection { account: account.clone(), secret, owner: None });
+                continue;
+            }
+            if !has_tokens(account) {
+                continue;
+            }
+            let keeps_it = |holder: &DocumentName| {
+                changed.get(holder).is_none_or(|secrets| secrets.iter().any(|kept| kept.plain == secret.plain))
+            };
+            let mut owner = index.holders(secret.plain, HOLDERS_MAX)?.into_iter().find(keeps_it);
+            if owner.is_none() && terms.origin != AccountOrigin::Restored {
+                let first = *claimed.entry(secret.plain).or_insert(account);
+                if first != account {
+                    owner = Some(first.clone());
+                }
+            }
+            if owner.is_some() {
+                found.push(SecretObjection { account: account.clone(), secret, owner });
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Whether a secret has ended for an account that does not have it now.
+fn is_ended(
+    index: &dyn SecretIndex,
+    account: &DocumentName,
+    secret: AccountSecret,
+    origin: AccountOrigin,
+) -> Result<bool, StorageError> {
+    if index.has_ended(secret.named)? {
+        return Ok(true);
+    }
+    if !index.has_ended(secret.plain)? {
+        return Ok(false);
+    }
+    // Users may share a hash. For other users, it only ends with the last one who has it, who may be in the backup.
+    Ok(has_tokens(account) || (origin != AccountOrigin::Restored && index.holders(secret.plain, 1)?.is_empty()))
+}

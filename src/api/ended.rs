@@ -1,0 +1,118 @@
+//! The revocations and the ended passwords and tokens of all accounts, for backups.
+
+use actix_web::{HttpRequest, HttpResponse, get, put, web};
+use flotilla_raft::json::Object;
+use flotilla_raft::secrets::{ENDED_MAX, EndedRecord, EndedRecords, affects_secrets};
+use flotilla_raft::{DocumentName, level};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::account::AccountChanged;
+use super::documents::{change, refused, unavailable};
+use crate::documents::account_changes;
+use crate::documents::revocations::{is_user, revocation_time};
+use crate::http::body::read_body;
+use crate::http::error::HttpError;
+use crate::http::freshness::Freshness;
+use crate::http::request::query;
+use crate::http::revision::at_revision;
+use crate::node::Node;
+use crate::values::duration;
+
+/// The maximum size of a request, in bytes.
+const BODY_MAX: u64 = 512 << 10;
+
+/// What has ended for some accounts.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct EndedAccounts {
+    /// By name. A page without any is the last.
+    pub(crate) accounts: Vec<EndedAccount>,
+}
+
+/// What has ended for one account.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct EndedAccount {
+    /// `user/NAME`, `robot/NAME`, `user/ISSUER/NAME`, `issuer/NAME` for all users of an issuer, or `revocations/default` if the
+    /// account is not known.
+    pub(crate) account: String,
+    /// When its personal tokens and sessions were last revoked, in RFC 3339 format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) revoked: Option<String>,
+    /// The fingerprints of its former passwords or tokens, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) fingerprints: Vec<String>,
+}
+
+impl EndedAccount {
+    fn new(account: String, record: &EndedRecord) -> Self {
+        let revoked = if record.revoked_ms > 0 { Some(revocation_time(record.revoked_ms)) } else { None };
+        Self { account, revoked, fingerprints: record.fingerprints.iter().map(ToString::to_string).collect() }
+    }
+
+    fn record(&self) -> Result<EndedRecord, String> {
+        let is_document = self.account.parse::<DocumentName>().is_ok_and(|name| affects_secrets(&name));
+        if !is_document && !self.account.strip_prefix("user/").is_some_and(is_user) {
+            return Err("account: expected the name of a user, robot or issuer, such as user/alice".to_owned());
+        }
+        if self.fingerprints.len() > ENDED_MAX {
+            return Err(format!("fingerprints: at most {ENDED_MAX} are allowed"));
+        }
+        let revoked = self.revoked.as_deref().map(duration::since_epoch).transpose();
+        let fingerprints = self.fingerprints.iter().map(|text| text.parse()).collect::<Result<_, &str>>();
+        Ok(EndedRecord {
+            revoked_ms: revoked.map_err(|reason| format!("revoked: {reason}"))?.unwrap_or_default().as_millis() as u64,
+            fingerprints: fingerprints.map_err(|reason| format!("fingerprints: {reason}"))?,
+        })
+    }
+}
+
+/// Lists the revocations, and the fingerprints of passwords and tokens that have ended.
+#[utoipa::path(
+    params(("after" = Option<String>, Query, description = "The last account of the previous page")),
+    responses((status = 200, body = EndedAccounts)),
+)]
+#[get("/api/v1/revocations")]
+pub(super) async fn list_revocations(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let revision = node.consensus.applied_index();
+    let after = query(&request, "after").map(|after| after.to_string()).unwrap_or_default();
+    let records = account_changes::records_after(&node.consensus, after).await?;
+    let accounts = records.into_iter().map(|(account, record)| EndedAccount::new(account, &record)).collect();
+    Ok(at_revision(revision, freshness, &EndedAccounts { accounts }))
+}
+
+/// Adds one page of revocations and fingerprints, as from a backup. Those that exist stay.
+#[utoipa::path(
+    request_body(content = EndedAccounts),
+    responses(
+        (status = 200, body = AccountChanged),
+        (status = 400, description = "An entry is invalid"),
+        (status = 409, description = "An upgrade is not complete"),
+    )
+)]
+#[put("/api/v1/revocations")]
+pub(super) async fn add_revocations(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let Object(EndedAccounts { accounts }) = serde_json::from_slice(&body)
+        .map_err(|error| refused(format_args!("expected {{\"accounts\": […]}}: {error}")))?;
+    let mut records = EndedRecords::new();
+    for (number, ended) in accounts.iter().enumerate() {
+        let record = ended.record().map_err(|reason| refused(format_args!("accounts[{number}].{reason}")))?;
+        if records.insert(ended.account.to_lowercase(), record).is_some() {
+            return Err(refused(format_args!("accounts[{number}].account: it is listed twice")));
+        }
+    }
+    if !node.consensus.reaches_level(level::ENDED_SECRETS).await {
+        return Err(HttpError::conflict(
+            "this needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again",
+        ));
+    }
+    let command = account_changes::addition(&node.consensus, records).await.map_err(unavailable)?;
+    let revision = change(&node, command).await?;
+    Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed: Vec::new() }))
+}

@@ -1,0 +1,203 @@
+//! Passwords and tokens that have ended stay ended. `raft/src/state_machine/tests/accounts.rs` shows that no command gets past
+//! the rule; these tests show what people see.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use chaos_tests::client::{Client, Method};
+use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::fixture::GROWN;
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+
+use super::visitor::Visitor;
+use crate::fixture::{SOON, add, on_cluster_with, succeeds, want};
+
+fn single() -> Options {
+    Options { nodes: 1, ..Options::default() }
+}
+
+/// A robot with one token, whose hash repeats a digit.
+fn robot(name: &str, digit: &str) -> String {
+    format!("{{kind: robot, name: {name}, tokens: [{{sha256: '{}'}}]}}", digit.repeat(64))
+}
+
+/// The hash of a password, which repeats a letter.
+fn hash(letter: &str) -> String {
+    format!("$2y$05${}.{}.", letter.repeat(21), letter.repeat(30))
+}
+
+fn user(name: &str, letter: &str) -> String {
+    format!("{{kind: user, name: {name}, password: '{}'}}", hash(letter))
+}
+
+/// Writes a file beside a cluster, and returns its path.
+fn file(cluster: &Cluster, text: &str) -> Result<String> {
+    let path = cluster.folder().join("input.yaml");
+    fs::write(&path, text)?;
+    Ok(path.display().to_string())
+}
+
+async fn apply(cluster: &Cluster, documents: &[&str], options: &[&str]) -> Result<String> {
+    succeeds(cluster, &[&["apply", "--yes", "-f", &file(cluster, &documents.join("\n---\n"))?], options].concat()).await
+}
+
+/// The text of a document; empty if there is none.
+async fn text(client: &Client, name: &str) -> Result<String> {
+    let reply = client.get(&format!("/api/v1/documents/{name}")).await?.expect(&[200, 404])?;
+    Ok(if reply.status == 200 { reply.text() } else { String::new() })
+}
+
+async fn revision(client: &Client) -> Result<String> {
+    Ok(client.get("/api/v1/documents").await?.expect(&[200])?.json()["revision"].to_string())
+}
+
+const PRUNE: &[&str] = &["--prune", "--source", "git"];
+
+#[test]
+fn every_command_leaves_an_ended_secret_out_and_applies_the_rest() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        let backup = cluster.folder().join("backup").display().to_string();
+        apply(cluster, &[&robot("ci", "a"), &user("ann", "a"), &user("bob", "a")], &[]).await?;
+        let first = revision(&client).await?;
+        succeeds(cluster, &["export", "--everything", &backup]).await?;
+        apply(cluster, &[&robot("ci", "b"), &user("ann", "b")], &[]).await?;
+        succeeds(cluster, &["delete", "user/bob"]).await?;
+
+        let stale =
+            [robot("ci", "a"), user("ann", "a"), user("bob", "a")].map(|it| it.replacen('{', "{groups: [new], ", 1));
+        let stale = stale.each_ref().map(String::as_str);
+        for said in [
+            succeeds(cluster, &["rollback", "robot/ci", "--to", &first]).await?,
+            succeeds(cluster, &["rollback", "user/ann", "--to", &first]).await?,
+            succeeds(cluster, &["user", "import", &file(cluster, &format!("bob:{}", hash("a")))?]).await?,
+            succeeds(cluster, &["import", "--everything", &backup]).await?,
+            apply(cluster, &[&robot("renamed", "a"), &user("renamed", "a")], &[]).await?,
+            apply(cluster, &stale, &[]).await?,
+            apply(cluster, &stale, PRUNE).await?,
+        ] {
+            ensure!(said.contains("is not restored") && !said.contains("created"), "{said}");
+        }
+        let all = succeeds(cluster, &["get"]).await?;
+        ensure!(!all.contains("aaaaaaaa") && all.matches("new").count() == 2, "{all}");
+        let said = apply(cluster, &stale, PRUNE).await?;
+        ensure!(said.contains("robot/ci unchanged") && said.contains("user/ann unchanged"), "{said}");
+
+        let said = apply(cluster, &[&robot("copy", "b")], &[]).await?;
+        ensure!(said.contains("a token of robot/ci is left out") && said.contains("robot/copy skipped"), "{said}");
+        let said = apply(cluster, &[&robot("build", "b")], PRUNE).await?;
+        ensure!(said.contains("robot/build created") && !said.contains("warning"), "{said}");
+
+        let said = succeeds(cluster, &["rollback", "user/bob", "--to", &first, "--revive-secrets"]).await?;
+        ensure!(said.contains("works again") && text(&client, "user/bob").await?.contains(&hash("a")), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_backup_and_a_second_site_know_what_has_ended() -> Result<()> {
+    on_cluster_with(single(), async |source| {
+        let backup = source.folder().join("backup").display().to_string();
+        apply(source, &[&robot("ci", "a"), &robot("old", "c"), &user("ann", "a"), &user("bob", "a")], &[]).await?;
+        apply(source, &[&robot("ci", "b"), &user("ann", "b")], &[]).await?;
+        succeeds(source, &["user", "revoke", "ann"]).await?;
+        ensure!(succeeds(source, &["delete", "revocations"]).await?.contains("skipped"));
+        succeeds(source, &["export", "--everything", &backup]).await?;
+
+        let restored = &Cluster::start(single()).await?;
+        let said = succeeds(restored, &["import", "--everything", &backup]).await?;
+        ensure!(!said.contains("warning"), "{said}");
+        let records = async |site: &Cluster| anyhow::Ok(site.client().get("/api/v1/revocations").await?.json());
+        ensure!(records(restored).await? == records(source).await?);
+
+        let follower = &Cluster::start(single()).await?;
+        follower
+            .client()
+            .apply(&format!("{{kind: follow, name: a, accounts: true, urls: {:?}}}", source.urls()))
+            .await?;
+        let arrives = async |name: &str| {
+            until_ok(SOON, "the account is copied", async || {
+                ensure!(!text(&follower.client(), name).await?.is_empty());
+                Ok(())
+            })
+            .await
+        };
+        arrives("robot/old").await?;
+        apply(source, &["{kind: robot, name: old, tokens: []}", &robot("new", "c")], &[]).await?;
+        arrives("robot/new").await?;
+        follower.client().delete("/api/v1/documents/follow/a").await?.expect(&[200])?;
+
+        for site in [restored, follower] {
+            let client = site.client();
+            ensure!(text(&client, "revocations/default").await?.contains("name: ann"));
+            ensure!(text(&client, "user/bob").await?.contains(&hash("a")));
+            let said = apply(site, &[&robot("renamed", "a"), &user("ann", "a")], &[]).await?;
+            ensure!(said.contains("robot/renamed skipped") && said.contains("a former password"), "{said}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_old_backup_is_restored_and_its_shared_token_is_reported() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        // The fingerprints of `ci` with the tokens `a` and `b`.
+        let revocations = "{kind: revocations, users: [], declared: ['655af74cabbebea5', '8f5aeba65eb07ee1']}";
+        let backup = [revocations, &robot("ci", "b"), &robot("copy", "b")].join("\n---\n");
+        want(&client, Method::PUT, "/api/v1/documents?restore=true", &[], backup, &[200]).await?;
+        let said = apply(cluster, &[&robot("renamed", "a")], &[]).await?;
+        ensure!(said.contains("robot/renamed skipped"), "{said}");
+
+        let status = async || anyhow::Ok(client.get("/api/v1/cluster").await?.text());
+        ensure!(status().await?.contains("robot:ci and robot:copy have the same token"));
+        client.apply(&robot("ci", "c")).await?;
+        ensure!(status().await?.contains("robot:copy has a token that has ended"));
+        client.apply(&robot("copy", "d")).await?;
+        ensure!(!status().await?.contains("secret_reused"));
+        Ok(())
+    })
+}
+
+#[test]
+fn what_has_ended_before_or_during_an_upgrade_stays_ended() -> Result<()> {
+    let Some(former) = tools::former()? else { return Ok(()) };
+    on_cluster_with(Options { auth: true, binary: Some(former), ..single() }, async |cluster| {
+        let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
+        let root = cluster.client().logged_in("root", &password);
+        for digit in ["a", "b"] {
+            root.apply(&robot("ci", digit)).await?;
+        }
+        let node = cluster.node(0);
+        node.stop().await?;
+        node.set_program(&binary()?);
+        node.restart()?;
+        cluster.wait_ready(GROWN).await?;
+        let stays_ended = async |digit: &str| {
+            let reply = want(&root, Method::PUT, "/api/v1/documents", &[], robot("renamed", digit), &[200]).await?;
+            ensure!(reply.json()["changes"][0]["result"] == "skipped", "{}", reply.text());
+            Ok(())
+        };
+        stays_ended("a").await?;
+        root.apply(&robot("ci", "c")).await?;
+
+        let mut browser = Visitor::logged_in(&node.url, "root", &password).await?;
+        let level = root.get("/api/v1/cluster").await?.json()["level"].as_u64().context("a level")?;
+        let can_revoke = level >= flotilla_raft::level::SIGN_ON.into();
+        if can_revoke {
+            want(&root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#, &[200]).await?;
+        }
+        until_ok(GROWN, "the level is raised", async || {
+            Ok(root.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
+        })
+        .await?;
+        root.apply("{kind: revocations, users: [{name: other, time: 2020-01-01T00:00:00Z}]}").await?;
+        root.apply(&robot("ci", "d")).await?;
+        for digit in ["a", "b", "c"] {
+            stays_ended(digit).await?;
+        }
+        ensure!(browser.has_session(&node.url).await? != can_revoke);
+        Ok(())
+    })
+}
