@@ -23,7 +23,9 @@ use serde_json::{Map, Value};
 use tokio::runtime::Handle;
 
 use super::LoginError;
+use super::accounts::{Accounts, Identity};
 use super::discovery::{OpenId, discover};
+use super::person::{Arrival, Person};
 use crate::documents::issuer::Issuer;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
 
@@ -52,12 +54,11 @@ pub(super) fn named_issuer(password: &str) -> Option<String> {
     is_token.then(|| insecure_decode_claims::<Unverified>(password).ok()).flatten().map(|token| token.iss)
 }
 
-/// What a verified token says about its bearer.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Verified {
-    /// Its full name, such as `user:corp/alice` or `serviceaccount:prod/deployer`.
-    pub(super) name: String,
-    pub(super) groups: Vec<String>,
+/// A token with a valid signature and audience that has not expired. [`Person::of_token`] decides whom it logs in.
+pub(super) struct SignedToken {
+    /// The field `typ` of its header.
+    pub(super) media_type: Option<String>,
+    pub(super) claims: Map<String, Value>,
 }
 
 /// Verifies the tokens of issuers. Cheap to clone.
@@ -116,18 +117,37 @@ impl Issuers {
         Self(Arc::new(Known { kubernetes, keys: Mutex::default(), runtime: Handle::current() }))
     }
 
-    /// Verifies a token of this issuer, or of Kubernetes if there is none.
+    /// Identifies a client whose password is a token that names the issuer at `url`. Kubernetes is asked if no document
+    /// has this URL.
     ///
     /// # Errors
-    /// It is invalid, has expired, or is for another audience.
-    pub(super) async fn verify(&self, token: &str, issuer: Option<&Issuer>) -> Result<Verified, LoginError> {
-        let claims = self.claims(token, issuer).await?;
-        let Some(issuer) = issuer else {
-            let account = claims.get("sub").and_then(Value::as_str).and_then(ServiceAccount::of_subject);
-            let name = account.ok_or_else(|| refused("it does not belong to a ServiceAccount"))?.to_string();
-            return Ok(Verified { name, groups: Vec::new() });
-        };
-        Ok(Verified { name: issuer.user(&claims).map_err(refused)?, groups: issuer.groups(&claims) })
+    /// The token is refused, or the issuer does not answer.
+    pub(super) async fn identify(
+        &self,
+        password: &str,
+        url: &str,
+        accounts: &Accounts,
+    ) -> Result<Identity, LoginError> {
+        // Of several documents with this URL, one with the token's audience has the more useful reason.
+        let mut refusal = None;
+        let mut invalid = None;
+        for issuer in accounts.issuers(url) {
+            match self.verify(password, Some(issuer)).await {
+                Ok(token) => match Person::of_token(issuer, token, Arrival::Password, |name| accounts.revoked_ms(name))
+                {
+                    Ok(person) => return Ok(person.identity),
+                    Err(reason) => refusal = Some(refused(reason)),
+                },
+                Err(error) => invalid = Some(error),
+            }
+        }
+        if let Some(error) = refusal.or(invalid) {
+            return Err(error);
+        }
+        let token = self.verify(password, None).await?;
+        let account = token.claims.get("sub").and_then(Value::as_str).and_then(ServiceAccount::of_subject);
+        let account = account.ok_or_else(|| refused("it does not belong to a ServiceAccount"))?;
+        Ok(Identity::new(&account.to_string(), Vec::new()))
     }
 
     /// The endpoints of an issuer.
@@ -145,11 +165,11 @@ impl Issuers {
         self.0.keys.lock().entry(server).or_insert_with(|| PublicKeys::new(&self.0.runtime)).clone()
     }
 
-    /// The claims of a token of this issuer, or of Kubernetes if there is none.
+    /// Verifies a token of this issuer, or of Kubernetes if there is none.
     ///
     /// # Errors
-    /// As [`Self::verify`].
-    pub(super) async fn claims(&self, token: &str, issuer: Option<&Issuer>) -> Result<Map<String, Value>, LoginError> {
+    /// It is invalid, has expired, or is for another audience.
+    pub(super) async fn verify(&self, token: &str, issuer: Option<&Issuer>) -> Result<SignedToken, LoginError> {
         let unknown_issuer = || {
             let named = named_issuer(token).unwrap_or_default().escape_default().to_string();
             refused(format!("its issuer is unknown here: {named:.200}"))
@@ -178,7 +198,8 @@ impl Issuers {
         }
         let verified =
             DecodingKey::from_jwk(&key).and_then(|key| decode::<Map<String, Value>>(token, &key, &validation));
-        Ok(verified.map_err(|error| refused(reason(&error, audience)))?.claims)
+        let claims = verified.map_err(|error| refused(reason(&error, audience)))?.claims;
+        Ok(SignedToken { media_type: header.typ, claims })
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod issuers;
 mod pass;
 mod passes;
 pub(crate) mod passwords;
+mod person;
 mod refusals;
 mod robots;
 mod sign_on;
@@ -321,19 +322,8 @@ impl Access {
         }
         if let Some(url) = issuers::named_issuer(password) {
             let subject = if accounts.issuers(&url).next().is_some() { &url } else { "kubernetes" };
-            let mut verified = None;
-            for issuer in accounts.issuers(&url) {
-                verified = Some(self.0.issuers.verify(password, Some(issuer)).await);
-                if matches!(verified, Some(Ok(_))) {
-                    break;
-                }
-            }
-            let verified = match verified {
-                Some(verified) => verified,
-                None => self.0.issuers.verify(password, None).await,
-            };
-            let verified = match verified {
-                Ok(verified) => verified,
+            let identity = match self.0.issuers.identify(password, &url, &accounts).await {
+                Ok(identity) => Arc::new(identity),
                 Err(LoginError::Unavailable(what)) => {
                     self.0.refusals.note_silent_issuer(subject, &what);
                     return Err(LoginError::Unavailable(what));
@@ -342,8 +332,7 @@ impl Access {
             };
             self.0.refusals.forget(|refused| refused == subject);
             // ServiceAccounts have none.
-            let credential = accounts.credentials(&verified.name, &verified.groups).pop().map(|(terms, _)| terms);
-            let identity = Arc::new(Identity::new(&verified.name, verified.groups));
+            let credential = accounts.credentials(&identity.name, &identity.groups).pop().map(|(terms, _)| terms);
             let client = Client::new(identity, Login::IdToken, accounts.clone());
             return Ok(Arc::new(Client { credential, ..client }));
         }

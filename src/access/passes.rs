@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use super::accounts::{Accounts, Identity};
 use super::pass::Pass;
 use super::{Access, Client, Login, LoginError, token};
-use crate::documents::issuer::TOKEN_LIFETIME_MAX;
+use crate::documents::issuer::{Issuer, TOKEN_LIFETIME_MAX};
 use crate::secret::Purpose;
 
 /// How long a session lasts.
@@ -22,6 +22,10 @@ const PREFIX: &str = "flotilla-user-";
 
 /// Anything shorter is a password that happens to begin like a token.
 const TOKEN_LENGTH_MIN: usize = 50;
+
+/// Stands among the groups of a pass to say that those by e-mail address came from a verified one. Releases up to 0.14 did
+/// not check that, and they ignore this entry. No group can have this name.
+const VERIFIED_EMAIL: &str = "verified e-mail address";
 
 /// Whether a password has the form of a personal token.
 pub(super) fn is_personal_token(password: &str) -> bool {
@@ -38,9 +42,12 @@ impl Access {
             return Err(LoginError::NoSession);
         };
         let (who, now_ms) = (client.name().to_string(), self.0.consensus.now_ms());
-        let groups = if client.login == Login::SignOn { &client.identity.groups[..] } else { &[] };
+        let groups = match accounts.issuer_of(&who) {
+            Some(issuer) => fingerprints(issuer, &client.identity.groups),
+            None => Vec::new(),
+        };
         let pass = Pass {
-            groups: groups.iter().map(|group| fingerprint(group)).collect(),
+            groups,
             lacks_groups: client.lacks_groups,
             source: token::source_tag(credential, &self.0.secret.get()),
             revoked_ms: accounts.revoked_ms(&who).ok_or(LoginError::Ended)?,
@@ -116,7 +123,7 @@ impl Access {
         let identity = match (accounts.account(who), accounts.issuer_of(who)) {
             (Some(account), _) => account.identity.clone(),
             (None, Some(issuer)) if issuer.login.is_some() => {
-                let groups = issuer.groups_among(|group| pass.groups.contains(&fingerprint(group)));
+                let groups = groups_with(issuer, &pass.groups).ok_or(LoginError::Ended)?;
                 Arc::new(Identity::new(who, groups))
             }
             _ => return Err(LoginError::Ended),
@@ -135,8 +142,43 @@ impl Access {
     }
 }
 
+/// The groups from an issuer, as [`Pass::groups`] holds them.
+fn fingerprints(issuer: &Issuer, groups: &[String]) -> Vec<[u8; 4]> {
+    let mut fingerprints = Vec::from_iter(groups.iter().map(|group| fingerprint(group)));
+    if groups.iter().any(|group| issuer.is_group_by_email(group)) {
+        fingerprints.push(fingerprint(VERIFIED_EMAIL));
+    }
+    fingerprints
+}
+
+/// The groups of an issuer that have these fingerprints; `None` if one may have come from an unverified address.
+fn groups_with(issuer: &Issuer, fingerprints: &[[u8; 4]]) -> Option<Vec<String>> {
+    let has = |name: &str| fingerprints.contains(&fingerprint(name));
+    let groups = issuer.groups_among(has);
+    if groups.iter().any(|group| issuer.is_group_by_email(group)) && !has(VERIFIED_EMAIL) {
+        return None;
+    }
+    Some(groups)
+}
+
 /// Two names with the same fingerprint give nobody another group: [`Pass::source`] would no longer match.
 fn fingerprint(group: &str) -> [u8; 4] {
     let hash = Sha256::digest(group);
     std::array::from_fn(|at| hash[at])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pass_of_an_earlier_release_ends_if_it_has_a_group_by_email() {
+        let groups = "[{name: ops, claims: {teams: ops}}, {name: staff, claims: {email: '*@example.com'}}]";
+        let text = format!("{{kind: issuer, name: corp, url: 'https://sso.example', audience: a, groups: {groups}}}");
+        let issuer = Issuer::parse(&text).unwrap();
+        assert_eq!(groups_with(&issuer, &[fingerprint("ops")]).unwrap(), ["ops"]);
+        assert_eq!(groups_with(&issuer, &[fingerprint("ops"), fingerprint("staff")]), None);
+        let both = ["ops".to_owned(), "staff".to_owned()];
+        assert_eq!(groups_with(&issuer, &fingerprints(&issuer, &both)).unwrap(), both);
+    }
 }

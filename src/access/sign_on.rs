@@ -15,10 +15,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
-use super::accounts::Identity;
 use super::discovery::{self, OpenId};
+use super::issuers::SignedToken;
+use super::person::{Arrival, Person};
 use super::{Access, Client, Login, LoginError};
 use crate::blocking::blocking;
+use crate::documents::claims::TrustedClaims;
 use crate::documents::issuer::{BrowserLogin, Issuer, is_safe};
 use crate::secret::Purpose;
 use crate::values::text;
@@ -37,7 +39,7 @@ const EXPLANATION_MAX: usize = 400;
 
 /// A login for which the browser was sent to an issuer.
 #[derive(Serialize, Deserialize)]
-struct Begun {
+pub(crate) struct Begun {
     issuer: String,
     redirect_uri: String,
     state: String,
@@ -68,6 +70,15 @@ struct Redeemed {
     access_token: Option<String>,
     error: String,
     error_description: String,
+}
+
+/// What an issuer says about the person who got a code.
+struct Answers {
+    id_token: SignedToken,
+    /// The response of its userinfo endpoint, if that was asked and has answered.
+    user_info: Option<Map<String, Value>>,
+    /// Whether it has answered all questions.
+    is_complete: bool,
 }
 
 impl Access {
@@ -117,24 +128,36 @@ impl Access {
         Ok((url, self.0.secret.get().seal(Purpose::SignOn, accounts.cluster, &begun)))
     }
 
-    /// Finishes a login. Returns the person, and the page that they wanted to see.
+    /// The login in a browser's cookie that a callback from the issuer `name` belongs to.
     ///
     /// # Errors
-    /// This browser has not begun it, or the issuer refuses it or does not answer.
-    pub(crate) async fn finish_sign_on(
+    /// This browser has not begun it.
+    pub(crate) fn begun_sign_on(
         &self,
         name: &str,
         cookie: Option<&str>,
-        callback: Callback,
-    ) -> Result<(Arc<Client>, String), LoginError> {
-        let accounts = self.accounts().await?;
-        let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == name).ok_or_else(no_such_issuer)?;
-        let begun = cookie.and_then(|cookie| self.0.secret.get().unseal(Purpose::SignOn, accounts.cluster, cookie));
+        callback: &Callback,
+    ) -> Result<Begun, LoginError> {
+        let cluster = self.cluster()?;
+        let begun = cookie.and_then(|cookie| self.0.secret.get().unseal(Purpose::SignOn, cluster, cookie));
         let is_this = |begun: &Begun| {
             begun.issuer == name && begun.state == callback.state && self.0.consensus.now_ms() < begun.expires_ms
         };
-        let begun =
-            begun.filter(is_this).ok_or_else(|| refused("it did not begin in this window, or took too long"))?;
+        begun.filter(is_this).ok_or_else(|| refused("it did not begin in this window, or took too long"))
+    }
+
+    /// Finishes a login. Returns the person, and the page that they wanted to see.
+    ///
+    /// # Errors
+    /// The issuer refuses it or does not answer.
+    pub(crate) async fn finish_sign_on(
+        &self,
+        begun: Begun,
+        callback: Callback,
+    ) -> Result<(Arc<Client>, String), LoginError> {
+        let accounts = self.accounts().await?;
+        let name = &begun.issuer;
+        let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == *name).ok_or_else(no_such_issuer)?;
         let server = self.0.issuers.discover(issuer).await.inspect_err(|error| self.note_unavailable(issuer, error))?;
         if callback.iss.map_or(server.sends_iss && callback.error.is_none(), |url| !issuer.has_url(&url)) {
             return Err(refused("the response is from another issuer"));
@@ -142,26 +165,28 @@ impl Access {
         if let Some(error) = &callback.error {
             return Err(refused(format!("{name} says {}", explanation(error, &callback.error_description))));
         }
-        let (claims, is_complete) = self.claims(&server, issuer, login, &begun, &callback.code).await?;
+        let Answers { id_token, user_info, is_complete } =
+            self.ask_issuer(&server, issuer, login, &begun, &callback.code).await?;
         self.0.refusals.forget(|subject| subject == issuer.url);
-        let user =
-            issuer.user(&claims).map_err(|reason| refused(format!("the token of {name} is refused: {reason}")))?;
-        let identity = Arc::new(Identity::new(&user, issuer.groups(&claims)));
+        let arrival = Arrival::SignOn { nonce: &begun.nonce, user_info };
+        let person = Person::of_token(issuer, id_token, arrival, |name| accounts.revoked_ms(name))
+            .map_err(|reason| refused(format!("the token of {name} is refused: {reason}")))?;
+        let identity = Arc::new(person.identity);
         let credential = Some(issuer.terms(&identity.groups).into_bytes());
-        let lacks_groups = !is_complete || issuer.lacks_groups(&claims);
+        let lacks_groups = !is_complete || person.lacks_groups;
         let client = Client { credential, lacks_groups, ..Client::new(identity, Login::SignOn, accounts.clone()) };
         Ok((Arc::new(client), begun.next))
     }
 
-    /// What the issuer says about the person who got this code, and whether it has answered all questions.
-    async fn claims(
+    /// Redeems a code, and asks for the claims that its ID token lacks.
+    async fn ask_issuer(
         &self,
         server: &OpenId,
         issuer: &Issuer,
         login: &BrowserLogin,
         begun: &Begun,
         code: &str,
-    ) -> Result<(Map<String, Value>, bool), LoginError> {
+    ) -> Result<Answers, LoginError> {
         let turn = tokio::time::timeout(REDEMPTION_LIMIT, self.0.redemptions.acquire()).await;
         let _turn = turn.map_err(|_| LoginError::Busy)?;
         let redeemed = redeem(server, issuer, login, &self.0.secrets_dir, begun, code).await;
@@ -170,24 +195,26 @@ impl Access {
             let explanation = explanation(&redeemed.error, &redeemed.error_description);
             return Err(refused(format!("{} refuses the code: {explanation}", issuer.name)));
         };
-        let verified = self.0.issuers.claims(&id_token, Some(issuer)).await;
-        let mut claims = verified.map_err(|error| match error {
+        let verified = self.0.issuers.verify(&id_token, Some(issuer)).await;
+        let id_token = verified.map_err(|error| match error {
             LoginError::InvalidIdToken(reason) => refused(format!("the token of {} is refused: {reason}", issuer.name)),
             other => other,
         })?;
-        check_id_token(&claims, issuer, &begun.nonce).map_err(refused)?;
+        let mut answers = Answers { id_token, user_info: None, is_complete: true };
         // Okta and Authelia, for example, leave most claims out of the ID token.
-        if let Some(access_token) = redeemed.access_token.filter(|_| issuer.misses_claims(&claims)) {
-            match user_info(server, &access_token, &claims).await {
-                Ok(further) => add_claims(&mut claims, further),
+        if let Some(access_token) = redeemed.access_token
+            && issuer.misses_claims(&TrustedClaims::new(answers.id_token.claims.clone()))
+        {
+            match user_info(server, &access_token, &answers.id_token.claims).await {
+                Ok(further) => answers.user_info = Some(further),
                 Err(error) => {
                     let error = format!("{error:#}");
                     tracing::warn!(issuer = issuer.url, error, "cannot get further claims; the user may lack groups");
-                    return Ok((claims, false));
+                    answers.is_complete = false;
                 }
             }
         }
-        Ok((claims, true))
+        Ok(answers)
     }
 
     /// Never from the request, or a forged `Host` would send the code elsewhere.
@@ -275,21 +302,6 @@ async fn redeem(
     }
 }
 
-/// What OpenID Connect Core (3.1.3.7) requires of the token of a login, beyond its signature, audience and times.
-fn check_id_token(claims: &Map<String, Value>, issuer: &Issuer, nonce: &str) -> Result<(), &'static str> {
-    let text = |claim: &str| claims.get(claim).and_then(Value::as_str);
-    if !text("iss").is_some_and(|url| issuer.has_url(url)) {
-        return Err("the token is from another issuer");
-    }
-    if claims.get("azp").is_some_and(|party| *party != *issuer.audience) {
-        return Err("the token is for another client");
-    }
-    if text("nonce") != Some(nonce) {
-        return Err("the token belongs to another login");
-    }
-    Ok(())
-}
-
 async fn user_info(
     server: &OpenId,
     access_token: &str,
@@ -303,49 +315,4 @@ async fn user_info(
     let further: Map<String, Value> = discovery::json(response).await?;
     ensure!(further.get("sub") == claims.get("sub"), "they are about another user");
     Ok(further)
-}
-
-/// Adds the claims that the ID token lacks.
-fn add_claims(claims: &mut Map<String, Value>, mut further: Map<String, Value>) {
-    // A verification only counts for the address that came with it.
-    if claims.get("email").is_some_and(|address| further.get("email") != Some(address)) {
-        further.retain(|claim, _| claim != "email_verified" && claim != "xms_edov");
-    }
-    for (claim, value) in further {
-        claims.entry(claim).or_insert(value);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn claims(value: Value) -> Map<String, Value> {
-        serde_json::from_value(value).unwrap()
-    }
-
-    #[test]
-    fn an_id_token_must_be_for_this_login_of_this_client() {
-        let issuer = Issuer::parse("kind: issuer\nname: corp\nurl: https://sso.example\naudience: flotilla").unwrap();
-        let check = |token: Value| check_id_token(&claims(token), &issuer, "n1");
-        assert_eq!(check(json!({"iss": "https://sso.example", "nonce": "n1", "azp": "flotilla"})), Ok(()));
-        for wrong in [
-            json!({"iss": "https://sso.example", "nonce": "n2"}),
-            json!({"iss": "https://sso.example"}),
-            json!({"iss": "https://sso.example", "nonce": "n1", "azp": "other"}),
-            json!({"iss": "https://other.example", "nonce": "n1"}),
-            json!({"nonce": "n1"}),
-        ] {
-            assert!(check(wrong.clone()).is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn further_claims_never_replace_or_verify_those_of_the_id_token() {
-        let mut known = claims(json!({"email": "boss@example.com"}));
-        add_claims(&mut known, claims(json!({"email": "eve@example.com", "email_verified": true, "groups": ["a"]})));
-        assert_eq!(known, claims(json!({"email": "boss@example.com", "groups": ["a"]})));
-    }
 }

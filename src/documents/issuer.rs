@@ -7,9 +7,10 @@ use std::time::Duration;
 use flotilla_raft::rules::GlobMatcher;
 use reqwest::Url;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::account::is_name;
+use super::claims::{EMAIL, TrustedClaims};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, authorities, yaml};
@@ -26,8 +27,8 @@ const NAME_MAX: usize = 256;
 /// The longest that a personal token lasts. Its groups cannot follow those at the issuer.
 pub(crate) const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The claims by which issuers say that an e-mail address is verified. The second is that of Entra ID.
-const EMAIL_VERIFIED: [&str; 2] = ["email_verified", "xms_edov"];
+/// The Hangul fillers. Unicode counts them as letters, but they are invisible.
+const INVISIBLE_LETTERS: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
 
 /// An OpenID Connect (OIDC) issuer whose ID tokens are accepted as passwords, and that may offer single sign-on.
 #[derive(Deserialize)]
@@ -54,7 +55,8 @@ pub(super) struct Written {
     /// The groups that clients belong to, depending on their claims.
     #[serde(default, deserialize_with = "or_empty")]
     groups: Vec<WrittenGroup>,
-    /// Lets people log in with a browser. Write `{}` for a public client with the defaults.
+    /// Lets people log in with a browser. Write `{}` for a public client with the defaults. Of the issuer's tokens, only
+    /// the ID tokens of this client are then accepted as passwords.
     login: Option<WrittenLogin>,
 }
 
@@ -98,7 +100,8 @@ struct WrittenGroup {
     #[cfg_attr(test, schema(value_type = stand_ins::Name))]
     name: String,
     /// Claims, each with a pattern that it must match. All of them must match. If a claim is a list, one matching
-    /// element is enough. Dots lead into nested claims, as in `realm_access.roles`.
+    /// element is enough. Dots lead into nested claims, as in `realm_access.roles`. `email` only matches if
+    /// `email_verified` or `xms_edov` is true.
     claims: BTreeMap<String, String>,
 }
 
@@ -166,18 +169,18 @@ impl Issuer {
     ///
     /// # Errors
     /// The claim that names it is missing or is no name.
-    pub(crate) fn user(&self, claims: &Map<String, Value>) -> Result<String, String> {
-        let name = claim(claims, &self.username).and_then(Value::as_str).unwrap_or_default();
-        // At some issuers, people can enter any address.
-        if self.username == "email" && !name.is_empty() && !is_email_verified(claims) {
-            return Err(
-                "its e-mail address has not been verified (neither `email_verified` nor `xms_edov` is true)".to_owned()
-            );
-        }
-        match is_username(name) {
-            true => Ok(format!("user:{}/{name}", self.name)),
-            false if name.is_empty() => Err(format!("it lacks the claim {:?}, which names the user", self.username)),
-            false => Err(format!("its claim {:?} does not name a user: it is too long, or has spaces", self.username)),
+    pub(crate) fn user(&self, claims: &TrustedClaims) -> Result<String, String> {
+        let claim = &self.username;
+        match claims.get(claim).and_then(Value::as_str).unwrap_or_default() {
+            "" if claim == EMAIL => {
+                Err("it has no verified e-mail address (`email`, with `email_verified` or `xms_edov` true)".to_owned())
+            }
+            "" => Err(format!("it lacks the claim {claim:?}, which names the user")),
+            // Stored documents may have names with invisible letters, so `is_username` must allow them.
+            name if is_username(name) && !name.contains(INVISIBLE_LETTERS) => Ok(format!("user:{}/{name}", self.name)),
+            _ => Err(format!(
+                "its claim {claim:?} does not name a user: it is too long, or has spaces or invisible characters"
+            )),
         }
     }
 
@@ -191,8 +194,8 @@ impl Issuer {
     }
 
     /// The groups of a client with these claims.
-    pub(crate) fn groups(&self, claims: &Map<String, Value>) -> Vec<String> {
-        let matches = |(path, pattern): &(String, GlobMatcher)| match claim(claims, path) {
+    pub(crate) fn groups(&self, claims: &TrustedClaims) -> Vec<String> {
+        let matches = |(path, pattern): &(String, GlobMatcher)| match claims.get(path) {
             Some(Value::String(text)) => pattern.is_match(text),
             Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).any(|text| pattern.is_match(text)),
             Some(value @ (Value::Bool(_) | Value::Number(_))) => pattern.is_match(value.to_string()),
@@ -208,19 +211,25 @@ impl Issuer {
         wanted.into_iter().cloned().collect()
     }
 
+    /// Whether the members of a group are chosen by their e-mail address.
+    pub(crate) fn is_group_by_email(&self, group: &str) -> bool {
+        let mut conditions =
+            self.groups.iter().filter(|(name, _)| name == group).flat_map(|(_, conditions)| conditions);
+        conditions.any(|(path, _)| path == EMAIL)
+    }
+
     /// Whether some claims that decide about the name or the groups are not among these.
-    pub(crate) fn misses_claims(&self, claims: &Map<String, Value>) -> bool {
-        let is_unverified = self.username == "email" && !is_email_verified(claims);
-        is_unverified || self.group_claims().chain([&self.username]).any(|path| claim(claims, path).is_none())
+    pub(crate) fn misses_claims(&self, claims: &TrustedClaims) -> bool {
+        self.group_claims().chain([&self.username]).any(|path| claims.get(path).is_none())
     }
 
     /// Whether a token says that a claim for groups was left out. Entra ID does that for more than 200 groups.
-    pub(crate) fn lacks_groups(&self, claims: &Map<String, Value>) -> bool {
+    pub(crate) fn lacks_groups(&self, claims: &TrustedClaims) -> bool {
         let is_elsewhere = |path: &String| {
             claims.get("_claim_names").is_some_and(|names| names.get(path).is_some())
-                || (path == "groups" && claims.contains_key("hasgroups"))
+                || (path == "groups" && claims.get("hasgroups").is_some())
         };
-        self.group_claims().any(|path| claim(claims, path).is_none() && is_elsewhere(path))
+        self.group_claims().any(|path| claims.get(path).is_none() && is_elsewhere(path))
     }
 
     fn group_claims(&self) -> impl Iterator<Item = &String> {
@@ -235,16 +244,6 @@ impl Issuer {
         });
         json!([self.url, self.audience, self.username, groups.collect::<Vec<_>>()]).to_string()
     }
-}
-
-/// The claim with this name, or else the nested one with this path. The names on a path may contain dots themselves.
-fn claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
-    let nested = |(dot, _): (usize, &str)| claim(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..]);
-    claims.get(path).or_else(|| path.match_indices('.').find_map(nested))
-}
-
-fn is_email_verified(claims: &Map<String, Value>) -> bool {
-    EMAIL_VERIFIED.iter().filter_map(|name| claims.get(*name)).any(|it| *it == true || *it == "true" || *it == "1")
 }
 
 impl WrittenLogin {
@@ -335,11 +334,15 @@ groups:
 - {name: staff, claims: {teams: dev}}
 ";
 
+    fn trusted(claims: Value) -> TrustedClaims {
+        TrustedClaims::new(serde_json::from_value(claims).expect("an object"))
+    }
+
     #[test]
     fn claims_give_a_name_and_groups() {
         let issuer = Issuer::parse(GITHUB).expect("valid");
         let read = |claims: Value| {
-            let claims = claims.as_object().expect("an object");
+            let claims = &trusted(claims);
             (issuer.user(claims).map_err(|_| ()), issuer.groups(claims))
         };
         let job = json!({"sub": "repo:acme/payments:ref:x", "repository": "acme/payments", "ref": "refs/heads/a/b"});
@@ -348,7 +351,9 @@ groups:
         assert_eq!(read(fork), (Ok("user:github/x".into()), vec![]));
         assert_eq!(read(json!({"sub": "a b", "teams": ["ops", "dev"]})), (Err(()), vec!["staff".into()]));
         assert_eq!(read(json!({"repository": "acme/payments"})), (Err(()), vec![]));
-        assert_eq!(read(json!({"sub": "alice\u{200b}"})), (Err(()), vec![]));
+        for invisible in ["\u{200b}", "\u{3164}", "\u{ffa0}"] {
+            assert_eq!(read(json!({"sub": format!("alice{invisible}")})), (Err(()), vec![]));
+        }
     }
 
     #[test]
@@ -364,15 +369,12 @@ groups:
     }
 
     #[test]
-    fn an_address_must_be_verified_to_be_a_name() {
-        let issuer = Issuer::parse(&GITHUB.replace("groups:", "username: email\ngroups:")).expect("valid");
-        let user = |claims: Value| issuer.user(claims.as_object().expect("an object")).ok();
-        let alice = Some("user:github/alice@example.com".to_owned());
-        assert_eq!(user(json!({"email": "alice@example.com", "email_verified": true})), alice);
-        assert_eq!(user(json!({"email": "alice@example.com", "email_verified": false})), None);
-        assert_eq!(user(json!({"email": "alice@example.com"})), None);
-        assert_eq!(user(json!({"email": "alice@example.com", "xms_edov": true})), alice);
-        assert_eq!(user(json!({"email": "alice@example.com", "xms_edov": false})), None);
+    fn an_unverified_address_counts_as_missing() {
+        let issuer = Issuer::parse(&GITHUB.replace("teams", "email")).expect("valid");
+        let mut claims = json!({"sub": "a", "repository": "b", "ref": "c", "email": "alice@example.com"});
+        assert!(issuer.misses_claims(&trusted(claims.clone())));
+        claims["email_verified"] = json!(true);
+        assert!(!issuer.misses_claims(&trusted(claims)));
     }
 
     #[test]
@@ -386,14 +388,14 @@ groups:
             ("'https://example.com/roles'", json!({"https://example.com/roles": ["dev"]})),
         ] {
             let issuer = Issuer::parse(&GITHUB.replace("teams", path)).expect("valid");
-            assert_eq!(issuer.groups(claims.as_object().expect("an object")), ["staff"], "{path}");
+            assert_eq!(issuer.groups(&trusted(claims)), ["staff"], "{path}");
         }
     }
 
     #[test]
     fn groups_that_an_issuer_left_out_are_noticed() {
         let issuer = Issuer::parse(&GITHUB.replace("teams", "groups")).expect("valid");
-        let lacks = |claims: Value| issuer.lacks_groups(claims.as_object().expect("an object"));
+        let lacks = |claims: Value| issuer.lacks_groups(&trusted(claims));
         assert!(lacks(json!({"_claim_names": {"groups": "src1"}})) && lacks(json!({"hasgroups": true})));
         assert!(!lacks(json!({"_claim_names": {"address": "src1"}})) && !lacks(json!({"groups": []})));
     }

@@ -13,6 +13,7 @@ pub(crate) mod account_changes;
 mod alias;
 pub(crate) mod authorities;
 pub(crate) mod block;
+pub(crate) mod claims;
 pub(crate) mod cluster;
 pub(crate) mod delegation;
 pub(crate) mod demand;

@@ -92,11 +92,21 @@ pub(super) async fn callback(
 ) -> Result<HttpResponse, HttpError> {
     node.guard.check_password_is_private(&connection(&request)?)?;
     let cookie = Cookie::sign_on(&public_url(&request));
-    let finished = node.guard.access().finish_sign_on(&issuer, cookie.get(request.headers()), callback.into_inner());
-    match finished.await.map_err(HttpError::from).and_then(|(client, next)| welcome(&node, &request, client, &next)) {
-        Ok(mut response) => Ok(response.append_header(cookie.delete()).finish()),
-        Err(error) => form(&node, "/", "", Some(error)).await,
-    }
+    let access = node.guard.access();
+    let begun = match access.begun_sign_on(&issuer, cookie.get(request.headers()), &callback) {
+        Ok(begun) => begun,
+        // The cookie stays, because it may belong to a login in another window.
+        Err(error) => return form(&node, "/", "", Some(error.into())).await,
+    };
+    let finished = access.finish_sign_on(begun, callback.into_inner()).await.map_err(HttpError::from);
+    let mut response = match finished.and_then(|(client, next)| welcome(&node, &request, client, &next)) {
+        Ok(mut response) => response.finish(),
+        Err(error) => form(&node, "/", "", Some(error)).await?,
+    };
+    // A `state` ends with its first use, also if that fails (RFC 9700, 4.2.4).
+    let (name, value) = cookie.delete();
+    response.headers_mut().append(name, value.try_into().expect("the name of a cookie is ASCII"));
+    Ok(response)
 }
 
 /// `POST /logout`

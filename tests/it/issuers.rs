@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use chaos_tests::client::{Client, Way};
+use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::Cluster;
 use chaos_tests::image::Image;
 use chaos_tests::issuer::{self, Issuer};
@@ -16,7 +16,7 @@ use futures::StreamExt as _;
 use serde_json::{Value, json};
 
 use crate::access::{on_protected_with, token};
-use crate::fixture::RUNTIME;
+use crate::fixture::{RUNTIME, want};
 
 const AUDIENCE: &str = "https://registry.example";
 
@@ -75,9 +75,22 @@ rules:
         bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
         root.apply(&others).await?;
         bearer.manifest("payments/app", "v1").await?.expect(&[200])?;
+
+        // This is an access token of the client `alice`, which an issuer for people must not take for the person.
+        root.apply(&others.replace("groups: [{", "login: {}\ngroups: [{")).await?;
+        let refused = alice.get("/v2/").await?.expect(&[401])?;
+        ensure!(refused.text().contains("another client"), "{}", refused.text());
+        root.apply(&others).await?;
+        alice.get("/v2/").await?.expect(&[200])?;
+
         root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
         bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
         alice.get("/v2/").await?.expect(&[401, 429])?;
+
+        root.apply(&others).await?;
+        want(root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "corp/alice"}"#, &[200]).await?;
+        let refused = alice.get("/v2/").await?.expect(&[401])?;
+        ensure!(refused.text().contains("was revoked"), "{}", refused.text());
         Ok(())
     })
 }

@@ -108,8 +108,13 @@ async fn foreign_responses_are_refused(setup: &Setup<'_>) -> Result<()> {
     let mut visitor = Visitor::default();
     let back = Visitor::at_issuer(issuer, &visitor.begin(node, "/").await?, "alice").await?;
     says(Visitor::default().get(node, &back).await?, 403, "did not begin in this window")?;
-    says(visitor.get(node, &back.replace("iss=http", "iss=https")).await?, 403, "from another issuer")?;
-    says(visitor.get(node, &back.replace("iss=", "other=")).await?, 403, "from another issuer")?;
+    for wrong in [back.replace("iss=http", "iss=https"), back.replace("iss=", "other=")] {
+        let mut copy = visitor.clone();
+        says(copy.get(node, &wrong).await?, 403, "from another issuer")?;
+        says(copy.get(node, &back).await?, 403, "did not begin in this window").context("a used state")?;
+    }
+    // The callback of another window leaves this login alone.
+    says(visitor.get(node, &back.replace("state=", "state=a")).await?, 403, "did not begin in this window")?;
     // None of this has used up the code.
     visitor.get(node, &back).await?.expect(&[303])?;
     Ok(())
