@@ -93,14 +93,9 @@ impl Apply {
     fn read(&self) -> anyhow::Result<Vec<Document>> {
         if !self.is_piped() {
             let is_none = self.prune && files::declares_none(&self.file)?;
-            if self.prune
-                && let Some(ignored) = files::ignored_below(&self.file)?
-            {
-                bail!(
-                    "subdirectories are not read, so --prune might delete the documents in {}: move them up, or out of {}",
-                    ignored.display(),
-                    self.file.display()
-                );
+            if self.prune {
+                files::check_nothing_is_left_out(&self.file)
+                    .context("--prune might delete documents that it has not read")?;
             }
             return if is_none { Ok(Vec::new()) } else { files::read(&self.file) };
         }

@@ -1,13 +1,17 @@
 //! Reads documents from files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 
 use super::source::is_empty_list;
-use super::{CHANGE_MAX, Document, parse_stored};
+use super::{CHANGE_MAX, Document, Head, parse_stored, split, yaml};
 use crate::values::text;
+
+/// The most subdirectories that are searched for documents.
+const SUBDIRECTORIES_MAX: usize = 10_000;
 
 /// Reads the documents in a file, or in the files of a directory that end with `.yaml`, `.yml` or `.json`, in any
 /// case. Hidden files belong to other programs, unless they contain valid documents. Flaws name their file.
@@ -15,12 +19,11 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
     let (mut documents, mut places) = (Vec::new(), BTreeMap::new());
     for file in list(path)? {
         let place = file.display().to_string();
-        let is_hidden = file != path && file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
         let parse = |text: String| {
             if is_empty_list(&text) { Ok(Vec::new()) } else { parse_stored(&text).context(place.clone()) }
         };
         let found = match text::read(&file).and_then(parse) {
-            Err(_) if is_hidden => continue,
+            Err(_) if file != path && is_hidden(&file) => continue,
             found => found?,
         };
         for mut document in found {
@@ -50,35 +53,157 @@ pub(crate) fn declares_none(path: &Path) -> anyhow::Result<bool> {
         && files.iter().all(|file| file.is_file() && text::read(file).is_ok_and(|text| is_empty_list(&text))))
 }
 
-/// A subdirectory, at any depth, that has documents. Links and hidden directories, such as those of a ConfigMap, do not count.
-pub(crate) fn ignored_below(path: &Path) -> anyhow::Result<Option<PathBuf>> {
-    let has_documents = |file: &PathBuf| {
-        text::read(file).is_ok_and(|text| parse_stored(&text).is_ok_and(|documents| !documents.is_empty()))
-    };
-    for entry in path.read_dir().into_iter().flatten().flatten() {
-        if entry.file_type()?.is_dir() && !entry.file_name().as_encoded_bytes().starts_with(b".") {
-            let folder = entry.path();
-            let found = if list(&folder)?.iter().any(has_documents) { Some(folder) } else { ignored_below(&folder)? };
-            if found.is_some() {
-                return Ok(found);
-            }
-        }
+/// Checks that [`read`] leaves out nothing that may be a document. `--prune` would delete such a document.
+///
+/// # Errors
+/// A subdirectory has YAML or JSON, a hidden file has an invalid document, or something cannot be read.
+pub(crate) fn check_nothing_is_left_out(path: &Path) -> anyhow::Result<()> {
+    if !is_directory(path)? {
+        return Ok(());
     }
-    Ok(None)
+    for file in list(path)?.iter().filter(|file| is_hidden(file)) {
+        check_hidden(file)?;
+    }
+    let mut waiting = subdirectories(path)?;
+    // Links can lead in a circle.
+    let mut seen = BTreeSet::new();
+    while let Some(folder) = waiting.pop() {
+        if !seen.insert(folder.canonicalize().with_context(|| cannot_read(&folder))?) {
+            continue;
+        }
+        ensure!(
+            seen.len() <= SUBDIRECTORIES_MAX,
+            "{} has more than {SUBDIRECTORIES_MAX} subdirectories: give the documents a directory of their own",
+            path.display()
+        );
+        if let Some(file) = list(&folder)?.first() {
+            bail!("subdirectories are not read: move {} up, or out of {}", file.display(), path.display());
+        }
+        waiting.extend(subdirectories(&folder)?);
+    }
+    Ok(())
 }
 
+/// Refuses a hidden file that is skipped although it may be meant for this registry.
+fn check_hidden(file: &Path) -> anyhow::Result<()> {
+    let text = match text::read(file) {
+        Ok(text) => text,
+        // The lock files of editors are links to nothing, and macOS keeps binary data in hidden files.
+        Err(error) if error.is::<text::NotUtf8>() => return Ok(()),
+        Err(error) if error.downcast_ref().is_some_and(|it: &std::io::Error| it.kind() == ErrorKind::NotFound) => {
+            return Ok(());
+        }
+        Err(error) => return Err(error),
+    };
+    let has_our_kind = |text: &str| yaml::<Head>(text).is_ok();
+    // A single line can still be read if the syntax of the rest is wrong.
+    if text.lines().filter(|line| line.starts_with("kind:")).any(has_our_kind)
+        || split(&text).iter().any(|(_, document)| has_our_kind(document))
+    {
+        parse_stored(&text).with_context(|| file.display().to_string())?;
+    }
+    Ok(())
+}
+
+/// The directories in a directory, including linked ones. Hidden ones, such as `.github` and those of a ConfigMap, do not count.
+fn subdirectories(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in entries(folder)? {
+        if !is_hidden(&entry) && is_directory(&entry)? {
+            found.push(entry);
+        }
+    }
+    Ok(found)
+}
+
+/// The file itself, or the YAML and JSON files in a directory.
 fn list(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let name = || format!("cannot read {}", path.display());
-    if !path.metadata().with_context(name)?.is_dir() {
+    if !is_directory(path)? {
         return Ok(vec![path.to_owned()]);
     }
-    let entries: std::io::Result<Vec<_>> = path.read_dir().and_then(Iterator::collect);
-    let paths = entries.with_context(name)?.into_iter().map(|entry| entry.path());
     let is_document = |path: &PathBuf| {
         path.extension()
             .is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known)))
     };
-    let mut files: Vec<_> = paths.filter(is_document).collect();
-    files.sort();
-    Ok(files)
+    Ok(entries(path)?.into_iter().filter(is_document).collect())
+}
+
+/// Everything in a directory, sorted by name.
+fn entries(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let entries: std::io::Result<Vec<_>> = folder.read_dir().and_then(Iterator::collect);
+    let mut paths = Vec::from_iter(entries.with_context(|| cannot_read(folder))?.iter().map(|entry| entry.path()));
+    paths.sort();
+    Ok(paths)
+}
+
+/// Whether a path is a directory, or a link to one.
+fn is_directory(path: &Path) -> anyhow::Result<bool> {
+    Ok(path.metadata().with_context(|| cannot_read(path))?.is_dir())
+}
+
+fn is_hidden(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
+}
+
+fn cannot_read(path: &Path) -> String {
+    format!("cannot read {}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    const VALID: &str = "kind: cluster\nname: edge\n";
+
+    /// Checks the directory `top` among these files and links. Returns the error, or an empty text.
+    fn refusal(files: &[(&str, &str)], links: &[(&str, &str)]) -> String {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, text) in [("top/a.yaml", VALID)].iter().chain(files) {
+            let file = folder.path().join(name);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
+        }
+        for (name, target) in links {
+            symlink(target, folder.path().join(name)).unwrap();
+        }
+        let checked = check_nothing_is_left_out(&folder.path().join("top"));
+        checked.err().map(|error| format!("{error:#}")).unwrap_or_default()
+    }
+
+    #[test]
+    fn pruning_stops_at_whatever_may_be_a_document_and_is_not_read() {
+        for (name, text) in [
+            ("top/teams/shop/b.yaml", VALID),
+            ("top/teams/b.YML", "knid: cluster"),
+            ("top/teams/b.json", "{"),
+            ("top/.b.yaml", "kind: cluster\nname: [edge"),
+            ("top/.b.json", r#"{"kind": "cluster", "nmae": "edge"}"#),
+        ] {
+            assert!(refusal(&[(name, text)], &[]).contains(name), "{name}");
+        }
+        assert!(refusal(&[("shared/b.yaml", VALID)], &[("top/teams", "../shared")]).contains("top/teams/b.yaml"));
+        assert!(refusal(&[], &[("top/teams", "../absent")]).contains("cannot read"));
+    }
+
+    #[test]
+    fn pruning_ignores_the_files_of_other_programs() {
+        let files = [
+            ("top/notes/README.md", "text"),
+            ("top/.github/workflows/apply.yaml", "on: push"),
+            ("top/.drone.yml", "kind: pipeline"),
+            ("top/._a.yaml", "\0\u{5}"),
+            ("top/.valid.yaml", VALID),
+            ("top/..2027_01_31/b.yaml", VALID),
+        ];
+        let links = [
+            ("top/..data", "..2027_01_31"),
+            ("top/b.yaml", "..data/b.yaml"),
+            ("top/.#a.yaml", "editor"),
+            ("top/notes/again", "."),
+        ];
+        assert_eq!(refusal(&files, &links), "");
+    }
 }
