@@ -21,7 +21,7 @@ impl Notification {
         let (content_type, body) = match format {
             HookFormat::CloudEvents => ("application/cloudevents+json", cloud_event(event, &id, registry)),
             HookFormat::Harbor => ("application/json", harbor(event, registry)),
-            HookFormat::Slack => ("application/json", json!({ "text": for_chats(&sentence(event, registry)) })),
+            HookFormat::Slack => ("application/json", json!({ "text": sentence(event, registry) })),
         };
         Self { id, content_type, body: body.to_string() }
     }
@@ -74,22 +74,30 @@ fn harbor(event: &HookEvent, registry: &str) -> Value {
     })
 }
 
+/// The message for a chat. Every part that somebody could choose goes through [`code_span`].
 fn sentence(event: &HookEvent, registry: &str) -> String {
     let what = match &event.about {
-        About::Tag { repository, tag, digest, previous } => match (digest, previous) {
-            (Some(digest), None) => format!("{registry}/{repository}:{tag} was created for {digest}"),
-            (Some(digest), Some(_)) => format!("{registry}/{repository}:{tag} was moved to {digest}"),
-            (None, _) => format!("{registry}/{repository}:{tag} was deleted"),
-        },
-        About::Block { block: Some(block), .. } => format!("{} was blocked ({})", block.image, block.reason),
-        About::Block { name, block: None } => format!("The block {name} was lifted"),
+        About::Tag { repository, tag, digest, previous } => {
+            let image = code_span(&format!("{registry}/{repository}:{tag}"));
+            match (digest, previous) {
+                (Some(digest), None) => format!("{image} was created for {digest}"),
+                (Some(digest), Some(_)) => format!("{image} was moved to {digest}"),
+                (None, _) => format!("{image} was deleted"),
+            }
+        }
+        About::Block { block: Some(block), .. } => {
+            format!("{} was blocked ({})", code_span(&block.image), code_span(&block.reason))
+        }
+        About::Block { name, block: None } => format!("The block {} was lifted", code_span(name)),
     };
-    if event.actor.is_empty() { what } else { format!("{what} by {}", event.actor) }
+    if event.actor.is_empty() { what } else { format!("{what} by {}", code_span(&event.actor)) }
 }
 
-/// In Slack, `<!channel>` would call everybody.
-fn for_chats(text: &str) -> String {
-    escape::line(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+/// Keeps a text from acting in a chat. Outside of code, Mattermost makes a link of `[a](b)`, and calls everybody for
+/// `@channel`. Slack does that for `<!channel>`, even in code.
+fn code_span(text: &str) -> String {
+    let text = escape::line(text).replace('`', r"\u0060");
+    format!("`{}`", text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"))
 }
 
 #[cfg(test)]
@@ -131,9 +139,21 @@ mod tests {
 
     #[test]
     fn the_reason_of_a_block_stays_text_in_a_chat() {
-        let block = Block::new("team/app:v1", "<!channel> & \u{202e}", &Default::default(), false);
+        let block = Block::new("team/app:v1", "<!channel> & \u{202e}` @all [a](b)", &Default::default(), false);
         let about = About::Block { name: "a".into(), block: Some(Box::new(block)) };
         let said = body(HookFormat::Slack, EventType::BlockPut, about);
-        assert_eq!(said, json!({"text": r"team/app:v1 was blocked (&lt;!channel&gt; &amp; \u202e) by robot:ci"}));
+        let wanted = r"`team/app:v1` was blocked (`&lt;!channel&gt; &amp; \u202e\u0060 @all [a](b)`) by `robot:ci`";
+        assert_eq!(said, json!({ "text": wanted }));
+    }
+
+    #[test]
+    fn all_names_are_code_in_a_chat() {
+        let said = body(HookFormat::Slack, EventType::TagPut, pushed());
+        assert_eq!(
+            said["text"],
+            format!("`reg.example:5000/team/web/app:v1` was created for {} by `robot:ci`", digest())
+        );
+        let said = body(HookFormat::Slack, EventType::BlockDelete, About::Block { name: "a".into(), block: None });
+        assert_eq!(said["text"], "The block `a` was lifted by `robot:ci`");
     }
 }

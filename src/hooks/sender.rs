@@ -9,12 +9,14 @@ use anyhow::{Context as _, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::network::ConnectionFailure;
+use percent_encoding::percent_decode_str;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Response, Url};
 use ring::hmac;
 
 use super::formats::Notification;
+use crate::access::decode_basic;
 use crate::blocking::blocking;
 use crate::documents::authorities;
 use crate::documents::hook::{Destination, Hook};
@@ -30,6 +32,9 @@ const RESPONSE_MAX: usize = 16 << 10;
 
 /// How many characters of a refusal are shown.
 const EXCERPT_MAX: usize = 100;
+
+/// The shortest part of a URL or a header that is hidden in an excerpt, in bytes. Shorter ones are ordinary words.
+const HIDDEN_MIN: usize = 6;
 
 /// The shortest key that Standard Webhooks allows, in bytes.
 const KEY_MIN: usize = 24;
@@ -120,11 +125,37 @@ impl Secrets {
 
     /// The beginning of a response. Error pages often repeat the path or the token of a request.
     fn excerpt(&self, body: &str) -> String {
-        let words = self.authorization.iter().flat_map(|value| value.split(' '));
-        let in_url = self.url.as_str().split(['/', '?', '&', '=', ':', '@']);
-        let hidden = words.chain(in_url).filter(|part| part.len() >= 6);
-        let body = hidden.fold(body.to_owned(), |body, secret| body.replace(secret, "***"));
+        let body = self.hidden().iter().fold(body.to_owned(), |body, secret| body.replace(secret, "***"));
         body.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(EXCERPT_MAX).collect()
+    }
+
+    /// What an excerpt must not repeat, both as it is sent and as a receiver decodes it. The longest come first, because
+    /// they may contain others.
+    fn hidden(&self) -> Vec<String> {
+        let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let mut hidden = Vec::new();
+        let mut logins = Vec::new();
+        // The client sends the login in a URL as Basic authentication.
+        if !self.url.username().is_empty() || self.url.password().is_some() {
+            logins.push(decoded(&format!("{}:{}", self.url.username(), self.url.password().unwrap_or_default())));
+        }
+        if let Some(authorization) = &self.authorization {
+            hidden.extend(authorization.split(' ').map(str::to_owned));
+            logins.extend(decode_basic(authorization.as_bytes()).map(|(name, password)| format!("{name}:{password}")));
+        }
+        for part in self.url.as_str().split(['/', '?', '&', '=', ':', '@']) {
+            hidden.extend([part.to_owned(), decoded(part)]);
+        }
+        hidden.extend(logins.iter().map(|login| STANDARD.encode(login)));
+        // Receivers escape the punctuation of Base64 in JSON, HTML and URLs, but not what is between it.
+        let pieces = Vec::from_iter(hidden.iter().flat_map(|text| text.split(['+', '/', '='])).map(str::to_owned));
+        hidden.extend(pieces);
+        hidden.retain(|text| text.len() >= HIDDEN_MIN);
+        // A password is secret however short it is.
+        let passwords = logins.iter().filter_map(|login| login.split_once(':')).map(|(_, password)| password);
+        hidden.extend(passwords.filter(|password| !password.is_empty()).map(str::to_owned));
+        hidden.sort_by_key(|text| std::cmp::Reverse(text.len()));
+        hidden
     }
 }
 
@@ -171,6 +202,18 @@ mod tests {
         let said = secrets.excerpt("Cannot POST\n /x/T0SECRET?key=topsecret with hunter2");
         assert_eq!(said, "Cannot POST /x/***?key=*** with ***");
         assert_eq!(secrets.excerpt(&"ü".repeat(1000)).chars().count(), EXCERPT_MAX);
+    }
+
+    #[test]
+    fn an_excerpt_repeats_a_login_in_no_encoding() {
+        let encoded = STANDARD.encode("deploy:p@ss");
+        for (url, authorization) in
+            [("https://deploy:p%40ss@chat.example/", None), ("https://chat.example/", Some(format!("Basic {encoded}")))]
+        {
+            let secrets = Secrets { url: url.parse().unwrap(), authorization, key: None };
+            assert_eq!(secrets.excerpt(&format!("Basic {encoded} has p@ss")), "Basic *** has ***");
+            assert_eq!(secrets.excerpt(&encoded.replace('=', "%3D")), "***%3D");
+        }
     }
 
     #[test]
