@@ -8,11 +8,27 @@ use flotilla_storage::{Algorithm, Digest};
 
 use crate::values::patterns::compile_pattern;
 use crate::values::sigstore::{CLAIMS, GITHUB, SigningCertificate, TrustedRoot};
+use crate::values::witness;
 
 /// The claims that say who called a workflow.
 const CALLERS: [&str; 4] = ["repository", "repository_id", "owner", "owner_id"];
 
 const WILDCARDS: [char; 3] = ['*', '?', '['];
+
+/// The issuer of the jobs on gitlab.com.
+const GITLAB: &str = "https://gitlab.com";
+
+// What the certificates of a made-up stranger say, as regular expressions. The stranger's name contains the byte 1, which only
+// a wildcard matches. Everything else is open, because strangers can copy the names of repositories, files and branches.
+
+/// The URL of a stranger's account, or of anything in it.
+const STRANGERS_URL: &str = r"https://[^/]+/[^/]*\x01.*";
+
+/// The id of a stranger's account or repository.
+const STRANGERS_ID: &str = r"[0-9]*\x01[0-9]*";
+
+/// An e-mail address in a stranger's domain: the name is in one of its last two labels.
+const STRANGERS_ADDRESS: &str = r"[^@/]+@[a-z0-9.-]*(\x01[a-z0-9-]*\.[a-z]+|\.[a-z]*\x01[a-z]*)";
 
 /// Who may make keyless signatures.
 #[derive(Debug)]
@@ -70,6 +86,29 @@ impl KeylessIdentity {
         }
         let root = root.map(TrustedRoot::parse).transpose().map_err(|reason| format!("root: {reason}"))?;
         Ok(Self { issuer: issuer.to_owned(), identity, claims, root: root.map_or_else(TrustedRoot::public, Arc::new) })
+    }
+
+    /// Why a stranger could sign as this identity, beginning with the field. This is no error of [`Self::new`], because
+    /// earlier releases accepted such signers, and a stored one stays in force.
+    pub(super) fn flaw(&self) -> Option<String> {
+        // A pattern that is too complex to search may match anything.
+        let excludes = |pattern: &GlobMatcher, stranger: &str| {
+            !pattern.as_str().contains(WILDCARDS) || witness::overlaps(pattern, stranger) == Some(false)
+        };
+        let mut callers = self.claims.iter().filter(|(name, _)| CALLERS.contains(&name.as_str()));
+        if callers.any(|(name, it)| excludes(it, if name.ends_with("_id") { STRANGERS_ID } else { STRANGERS_URL })) {
+            return None;
+        }
+        let flaw = if is_github(&self.issuer) {
+            "claims: other owners match them, too: write each owner without wildcards, or add `owner_id`"
+        } else if self.issuer == GITLAB && !excludes(&self.identity, STRANGERS_URL) {
+            "identity: other groups on gitlab.com match it, too: begin it with https://gitlab.com/GROUP/"
+        } else if self.issuer != GITLAB && !excludes(&self.identity, STRANGERS_ADDRESS) {
+            "identity: addresses in other domains match it, too: end it with your domain, as in *@example.com"
+        } else {
+            return None;
+        };
+        Some(flaw.to_owned())
     }
 
     /// Checks that a certificate is one of this identity.
@@ -169,7 +208,7 @@ fn may_be_workflow(pattern: &str) -> bool {
 fn is_anybody(issuer: &str, pattern: &str) -> bool {
     let words = |text: &str| text.split('.').filter(|part| part.contains(char::is_alphanumeric)).count();
     match pattern.rsplit_once('@') {
-        _ if pattern.contains("://") => issuer == "https://gitlab.com" && !names_owner(pattern),
+        _ if pattern.contains("://") => issuer == GITLAB && !names_owner(pattern),
         Some((_, domain)) => domain.contains(WILDCARDS) && words(domain) < 2,
         None => words(pattern) == 0,
     }
@@ -261,6 +300,38 @@ mod tests {
         ] {
             let refusal = with(&fields).unwrap_err();
             assert!(refusal.contains(words), "{fields}: {refusal}");
+        }
+    }
+
+    #[test]
+    fn a_new_signer_that_a_stranger_matches_is_refused_and_a_stored_one_stays_in_force() {
+        let github = |claims: &str| format!("issuer: {GITHUB}\nidentity: {WORKFLOW}@refs/**\nclaims: {{{claims}}}");
+        let gitlab = |identity: &str| format!("issuer: {GITLAB}\nidentity: '{identity}'");
+        let mail = |identity: &str| format!("issuer: https://accounts.google.com\nidentity: '{identity}'");
+        for (fields, has_stranger) in [
+            (github("repository: 'https://github.com/{acme/shop,*/shop}'"), true),
+            (github("repository: 'https://github.com/{acme/shop,acme-*/web}'"), true),
+            (github("owner: '{https://github.com/acme,https://github.com/a?me}'"), true),
+            (github("repository: 'https://github.com/{acme/shop,*/shop}', owner_id: 7"), false),
+            (github("repository: 'https://github.com/{acme/shop,acme-labs/*}'"), false),
+            (github("repository: 'https://github.com/acme/**'"), false),
+            (gitlab("**/build.yml@refs/heads/stable"), true),
+            (gitlab("**/acme/shop//.gitlab-ci.yml@refs/tags/v1"), true),
+            (gitlab("https://gitlab.com/{acme/shop,*/shop}//.gitlab-ci.yml@refs/**"), true),
+            (gitlab("**/build.yml@refs/heads/stable") + "\nclaims: {owner_id: 7}", false),
+            (gitlab("https://gitlab.com/acme/**"), false),
+            (gitlab("**/build.yml@refs/heads/stable").replace("gitlab.com", "git.example.com"), false),
+            (mail("*@*example.com"), true),
+            (mail("*@example.com*"), true),
+            (mail("{*@*,ann@example.com}"), true),
+            (mail("release-*"), true),
+            (mail("*@example.com"), false),
+            (mail("*@*.example.com"), false),
+            (mail("spiffe://example.com/**"), false),
+        ] {
+            assert!(with(&fields).is_ok(), "{fields}");
+            let refusal = crate::documents::parse_all(&format!("kind: signer\nname: a\n{fields}\n")).err();
+            assert_eq!(refusal.is_some(), has_stranger, "{fields}: {refusal:?}");
         }
     }
 

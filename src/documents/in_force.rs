@@ -5,7 +5,7 @@
 //! | Kind | While it is unreadable |
 //! |---|---|
 //! | access, user, robot, issuer, signer | It grants nothing |
-//! | revocations | All personal tokens and sessions are refused |
+//! | revocations | All personal tokens and sessions are refused, and so are ID tokens of issuers with `login` as passwords |
 //! | hook | It sends nothing, and keeps its position |
 //! | cluster | It is still expected, at the default interval |
 //! | follow | It copies nothing, and its repositories stay as they are |

@@ -126,6 +126,8 @@ pub(crate) struct Document {
     pub(crate) level: u32,
     /// The first part that can have no effect or is probably a mistake, with a correction. New text must have none.
     pub(crate) flaw: Option<String>,
+    /// The parts that are valid, but may do less than their author expects.
+    pub(crate) warnings: Vec<String>,
     pub(crate) references: References,
     /// The rules for apply. Only settings have them.
     rules: Option<Box<RuleSet>>,
@@ -170,6 +172,7 @@ impl Document {
         let (mut space, mut level, mut references) = (None, level::FIRST, References::default());
         let mut blocked = Vec::new();
         let mut flaw = None;
+        let mut warnings = Vec::new();
         let (name, rules) = match kind {
             Kind::Settings => {
                 let settings: Settings = yaml(padded)?;
@@ -183,6 +186,7 @@ impl Document {
                 let policy = Policy::read(padded, 0, is_new).map_err(|invalid| at("policy", &invalid))?;
                 references.clients = policy.signers();
                 level = policy.level();
+                warnings = policy.warnings();
                 (format!("policy/{}", policy.name), None)
             }
             Kind::Block => {
@@ -198,6 +202,7 @@ impl Document {
                     .repositories
                     .extend(signer.repository.iter().map(|name| ("repository".into(), name.to_string())));
                 flaw = signer.key().and_then(PublicKey::flaw).map(|flaw| format!("key: {flaw}"));
+                flaw = flaw.or_else(|| signer.identity()?.flaw());
                 level = signer.level();
                 (format!("signer/{}", signer.name), None)
             }
@@ -269,6 +274,7 @@ impl Document {
             text: text.to_owned(),
             level: level.max(spelling.level),
             flaw,
+            warnings,
             references,
             rules,
             space,

@@ -25,6 +25,9 @@ const LIST_MAX: usize = 1000;
 /// The maximum length of a rule's name, in characters. Warnings contain the name.
 const NAME_MAX: usize = 60;
 
+/// The most warnings about one policy.
+const WARNINGS_MAX: usize = 20;
+
 /// Which images may run in which namespaces of a Kubernetes cluster.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -305,6 +308,24 @@ impl Policy {
         self.rules.iter().flat_map(|rule| rule.exceptions.iter().map(move |exception| (rule, exception)))
     }
 
+    /// A warning for each exception to an approval that names a tag. It does not stop the image itself.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (rule, exception) in self.exceptions() {
+            let names_tag =
+                exception.images.iter().flatten().any(|image| image.tag.is_some() && image.digest.is_none());
+            if names_tag && matches!(rule.verb, CompiledVerb::Approve) {
+                warnings.push(format!(
+                    "rule {}, {exception}: an exception for a tag does not stop the same image under its digest or another \
+                     tag; to stop the image itself, except its digest, or block it",
+                    rule.name
+                ));
+            }
+        }
+        warnings.truncate(WARNINGS_MAX);
+        warnings
+    }
+
     /// The name of one of its exceptions in reports.
     pub(crate) fn name_of(&self, rule: &CompiledRule, exception: &Exception) -> String {
         format!("policy {}, rule {}, {exception}", self.name, rule.name)
@@ -481,6 +502,20 @@ mod tests {
             ("{kind: signer, name: a, issuer: 'https://a.example', identity: b}".to_owned(), level::KEYLESS_SIGNERS),
         ] {
             assert_eq!(crate::documents::parse_all(&text).unwrap()[0].level, wanted, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_exception_to_an_approval_gets_a_warning_if_it_names_a_tag() {
+        for (verb, image, count) in [
+            ("approve", "reg.example/app:broken", 1),
+            ("approve", "reg.example/app", 0),
+            ("approve", "**@sha256:0a*", 0),
+            ("deny", "reg.example/app:fine", 0),
+        ] {
+            let rule = format!("{{images: ['**'], verb: {verb}, except: [{{images: ['{image}']}}]}}");
+            let text = format!("{{kind: policy, name: a, mode: enforce, default: deny, rules: [{rule}]}}");
+            assert_eq!(crate::documents::parse_all(&text).unwrap()[0].warnings.len(), count, "{rule}");
         }
     }
 

@@ -24,4 +24,4 @@ pub(crate) mod text;
 pub(crate) mod tree;
 pub(crate) mod url;
 pub(crate) mod version;
-mod witness;
+pub(crate) mod witness;

@@ -202,7 +202,7 @@ fn a_stored_document_stays_in_force_and_deletes_nothing_that_it_names() -> Resul
 }
 
 #[test]
-fn a_pattern_that_names_a_folder_of_repositories_gets_a_warning() -> Result<()> {
+fn a_pattern_that_does_less_than_it_seems_gets_a_warning() -> Result<()> {
     crate::fixture::on_cluster_with(chaos_tests::cluster::Options { nodes: 1, ..Default::default() }, async |cluster| {
         crate::fixture::push_small(cluster, "shop/cart", "v1").await?;
         let folder =
@@ -210,6 +210,10 @@ fn a_pattern_that_names_a_folder_of_repositories_gets_a_warning() -> Result<()> 
         let said = want(&cluster.client(), Method::PUT, "/api/v1/documents", &[], folder, &[200]).await?.json();
         let warning = "rules[0].repositories: shop does not match shop/cart; for all below it, write shop/**";
         ensure!(said["changes"][0]["warnings"] == json!([warning]), "{said}");
+        let policy = "kind: policy\nname: a\nmode: warn\ndefault: deny\n\
+                      rules: [{images: ['**'], verb: approve, except: [{images: ['**/shop/cart:v1']}]}]";
+        let said = want(&cluster.client(), Method::PUT, "/api/v1/documents", &[], policy, &[200]).await?.json();
+        ensure!(said["changes"][0]["warnings"].to_string().contains("except its digest"), "{said}");
         Ok(())
     })
 }

@@ -195,6 +195,7 @@ async fn put_once(
             let warnings = flaw.into_iter().chain(defined.warnings(&document.references, &config.tls.names));
             let mut change = ChangedDocument::new(document.name.clone(), revision, result);
             change.warnings.extend(warnings.chain(document.references.folders(&registry)?));
+            change.warnings.append(&mut document.warnings);
             change.warnings.extend(about_secrets(&document.name));
             if terms.is_dry_run && rewritten.contains(&document.name) {
                 change.text = Some(document.text.clone());
