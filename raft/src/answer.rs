@@ -210,4 +210,10 @@ pub enum Refusal {
     /// level 8 on.
     #[error("passwords or tokens have changed in the meantime: try again")]
     SecretsChanged,
+    /// A manifest does not meet the conditions for its deletion. From level 8 on, as is the next one.
+    #[error("the manifest is still needed, or the retention rules have changed")]
+    ManifestNeeded,
+    /// A deleted referrer cannot be revived, because its entry in the list of referrers was not kept.
+    #[error("this attachment was deleted before the upgrade to 0.14: push it again")]
+    ReferrerNotKept,
 }

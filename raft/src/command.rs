@@ -259,6 +259,33 @@ pub enum Command {
     /// Like `ChangeDelegated`, when users, robots, issuers or revocations are among the documents. From level 8 on, no other
     /// command changes these.
     ChangeAccounts(Box<AccountsChange>),
+    /// Brings a deleted image back and points a tag at it: both or neither. From level 8 on.
+    RollBackTag(Box<TagRollback>),
+    /// Removes a manifest that a retention rule does not keep. It is refused if the manifest has a tag, is in an index or came
+    /// from an upstream, or if it or its subject is blocked. From level 8 on.
+    DeleteUnneededManifest {
+        /// The repository.
+        repository: RepositoryName,
+        /// The manifest's digest.
+        digest: Digest,
+        /// Applied only if this is still the revision of the last change to any document about retention.
+        retention_revision: u64,
+    },
+}
+
+/// The parameters of a [`Command::RollBackTag`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TagRollback {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The tag.
+    pub tag: Tag,
+    /// The manifest to point at.
+    pub digest: Digest,
+    /// Applied only if the tag meets this condition.
+    pub condition: Option<Condition>,
+    /// The deleted manifests of the image, each before the indexes that list it.
+    pub deleted: Vec<Digest>,
 }
 
 /// One step of a [`Command::Undo`].
@@ -341,6 +368,17 @@ pub enum Condition {
     At(Digest),
 }
 
+impl Condition {
+    /// Whether a tag meets it. `current` is the manifest that the tag points at, if it exists.
+    pub fn is_met_by(self, current: Option<Digest>) -> bool {
+        match self {
+            Self::Absent => current.is_none(),
+            Self::Present => current.is_some(),
+            Self::At(digest) => current == Some(digest),
+        }
+    }
+}
+
 /// One change of a [`Command::MoveTags`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TagChange {
@@ -391,6 +429,8 @@ impl Command {
             Self::Follow(_) => "follow",
             Self::AdoptAccounts { .. } => "adopt-accounts",
             Self::ChangeAccounts(_) => "change-accounts",
+            Self::RollBackTag(_) => "roll-back-tag",
+            Self::DeleteUnneededManifest { .. } => "delete-unneeded-manifest",
         }
     }
 
@@ -427,6 +467,7 @@ impl Command {
             Self::ChangeReport(_) | Self::RequestReports => level::REPORTERS,
             Self::Follow(_) => level::FOLLOWS,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
+            Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
         }
     }
 
@@ -446,6 +487,7 @@ impl Command {
                 _ => 0,
             },
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
+            Self::RollBackTag(rollback) => rollback.deleted.len() * DIGEST_BYTES,
             Self::ChangeDocuments { changes, .. }
             | Self::ChangeRetention { changes, .. }
             | Self::ChangeDelegated { changes, .. }
@@ -465,6 +507,7 @@ impl Command {
             | Self::MountBlob { .. }
             | Self::DeleteTag { .. }
             | Self::DeleteManifest { .. }
+            | Self::DeleteUnneededManifest { .. }
             | Self::UnlinkBlob { .. }
             | Self::TouchBlob { .. }
             | Self::PlaceNode { .. }
@@ -524,6 +567,8 @@ impl Command {
             | Self::MoveCursor { .. }
             | Self::ShelveRepository { .. }
             | Self::ResumeDeletion { .. }
+            | Self::RollBackTag(_)
+            | Self::DeleteUnneededManifest { .. }
             | Self::Undo(_)
             | Self::ChangeReport(_)
             | Self::RequestReports

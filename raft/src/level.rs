@@ -112,6 +112,9 @@ pub const ENDED_SECRETS: u32 = 8;
 /// A rollback revives an image and moves its tag in one command, and the deletion of a manifest can have conditions.
 pub const PRECONDITIONS: u32 = 8;
 
+/// The state records up to which revision it has forgotten versions of blocks, so that a hook can report the events it missed.
+pub const BLOCKS_FLOOR: u32 = 8;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -276,6 +276,11 @@ impl RepositoryDeletion {
 }
 
 impl FormerManifest {
+    /// Whether enough was kept to list it as a referrer again. Before level 7, that entry was deleted with the manifest.
+    pub fn can_be_listed(&self) -> bool {
+        self.record.subject.is_none() || self.remains.as_ref().is_some_and(|remains| remains.referrer.is_some())
+    }
+
     /// Its time in the queue for collection, in milliseconds since the Unix epoch.
     pub fn in_queue_ms(&self) -> u64 {
         if self.queued_ms > 0 { self.queued_ms } else { self.deleted_ms }

@@ -104,7 +104,7 @@ fn space() -> SpaceRules {
     }
 }
 
-fn commands() -> Vec<(&'static str, Command)> {
+pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let repository: crate::RepositoryName = "library/redis".parse().expect("a name");
     let put = ManifestPut {
         repository: repository.clone(),
@@ -237,6 +237,24 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("resume-deletion", Command::ResumeDeletion { repository: "library/redis".parse().expect("a name") }),
         ("undo", Command::Undo(undo_steps())),
         ("change-report", Command::ChangeReport(Box::new(report_change()))),
+        (
+            "roll-back-tag",
+            Command::RollBackTag(Box::new(crate::TagRollback {
+                repository: "library/redis".parse().expect("a name"),
+                tag: "latest".parse().expect("a tag"),
+                digest: digest("m"),
+                condition: Some(Condition::Present),
+                deleted: vec![digest("m")],
+            })),
+        ),
+        (
+            "delete-unneeded-manifest",
+            Command::DeleteUnneededManifest {
+                repository: "library/redis".parse().expect("a name"),
+                digest: digest("m"),
+                retention_revision: 4,
+            },
+        ),
         ("request-reports", Command::RequestReports),
         ("release-blobs", Command::ReleaseBlobs(vec![("library/redis".parse().expect("a name"), digest("b"))])),
         (

@@ -331,6 +331,8 @@ impl From<Refusal> for HttpError {
             Refusal::OtherDraining { .. }
             | Refusal::NobodyRemains
             | Refusal::FollowConflict(_)
+            | Refusal::ManifestNeeded
+            | Refusal::ReferrerNotKept
             | Refusal::SecretsChanged => Self::conflict(message),
             Refusal::BlobInUse => {
                 // A deleted manifest counts as well if the blob was pushed again after it.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Command, LONG_ROUND, RepositoryName, Tasks, WholeState as _, actor};
+use flotilla_raft::{Command, LONG_ROUND, RepositoryName, Tasks, UndoAction, UndoStep, WholeState as _, actor, level};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -21,6 +21,9 @@ use crate::upkeep::RETENTION_ACTOR;
 /// How often the leader looks for old scans, and how long one search may read reports.
 const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
 const PATIENCE: Duration = Duration::from_secs(45);
+
+/// How long to wait until this node has applied a deletion.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
 /// How many repositories or manifests are read at a time.
 const PAGE: usize = 500;
@@ -72,13 +75,26 @@ impl Inspector {
     /// There is no quorum.
     pub(crate) async fn delete_old_scans(&self) -> Result<u64, HttpError> {
         let (consensus, rules) = (&self.0.consensus, self.0.upkeep.current_rules().await?);
+        let blocks_revision = consensus.registry().kind_revision("block")?;
         let mut deleted = 0;
         for (repository, digest) in self.old_scans(Some(rules.content)).await?.manifests {
             if consensus.registry().kind_revision("retention")? != rules.revision {
                 break;
             }
-            let proposed = consensus.propose(Uuid::new_v4(), Command::DeleteManifest { repository, digest });
-            deleted += u64::from(actor::on_behalf_of(RETENTION_ACTOR.into(), proposed).await?.result.is_ok());
+            let command = if consensus.level() >= level::PRECONDITIONS {
+                let repository = repository.clone();
+                Command::DeleteUnneededManifest { repository, digest, retention_revision: rules.revision }
+            } else if consensus.registry().kind_revision("block")? == blocks_revision {
+                // This spares a scan that has got a tag, but does not notice a block of its image.
+                Command::Undo(vec![UndoStep { repository: repository.clone(), action: UndoAction::Withdraw(digest) }])
+            } else {
+                break;
+            };
+            let answer =
+                actor::on_behalf_of(RETENTION_ACTOR.into(), consensus.propose(Uuid::new_v4(), command)).await?;
+            consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
+            deleted +=
+                u64::from(answer.result.is_ok() && consensus.registry().manifest(&repository, &digest)?.is_none());
         }
         Ok(deleted)
     }

@@ -3,9 +3,11 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::Registry;
+use crate::answer::Refusal;
 use crate::names::RepositoryName;
 use crate::records::{FormerManifest, RepositoryDeletion};
-use crate::state_machine::keys;
+use crate::rules::Rules;
+use crate::state_machine::{keys, revival_refusal};
 
 impl Registry {
     /// The last deletion of a repository, unless it was restored, erased or forgotten since.
@@ -67,6 +69,20 @@ impl Registry {
         let former = self.former_manifest(repository, digest)?;
         let hidden_until = self.hidden_until(repository)?;
         Ok(former.filter(|former| former.deleted_at > hidden_until))
+    }
+
+    /// Why apply would not bring a deleted manifest back now; `None` if it would.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn revival_refusal(
+        &self,
+        rules: &Rules,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<Refusal>, StorageError> {
+        let Some(former) = self.former_manifest(repository, digest)? else { return Ok(Some(Refusal::ManifestUnknown)) };
+        revival_refusal(rules, repository, digest, &former, |key| Ok(self.store.get(key)?.is_some()))
     }
 
     /// What was deleted up to this revision belongs to a deleted repository; 0 if nothing does.

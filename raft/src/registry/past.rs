@@ -205,6 +205,14 @@ impl Registry {
         Ok(self.row(&keys::changes_floor())?.unwrap_or(0))
     }
 
+    /// The revision of the last version of a block that has been forgotten since [`crate::level::BLOCKS_FLOOR`]; 0 if none has.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn blocks_floor(&self) -> Result<u64, StorageError> {
+        Ok(self.row(&keys::blocks_floor())?.unwrap_or(0))
+    }
+
     /// Up to `limit` changes after a position, in order.
     ///
     /// # Errors

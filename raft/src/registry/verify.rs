@@ -107,6 +107,7 @@ impl Registry {
             keys::use_count(),
             keys::pulls_recorded(),
             keys::changes_floor(),
+            keys::blocks_floor(),
             keys::reports_requested(),
         ];
         if numbers.iter().any(|known| key == known)

@@ -223,6 +223,10 @@ fn displaced(
 /// Forgets all but the newest `kept` versions of a document.
 fn forget_versions(state: &mut State<'_>, name: &DocumentName, kept: usize) -> Result<(), StorageError> {
     for (key, _) in state.scan_some(&keys::document(name), None, VERSIONS_MAX + 1)?.into_iter().skip(kept) {
+        if name.kind() == "block" && state.level()? >= level::BLOCKS_FLOOR {
+            let floor: u64 = state.get(&keys::blocks_floor())?.unwrap_or(0);
+            state.put(keys::blocks_floor(), &floor.max(keys::revision_of_version(&key)?))?;
+        }
         state.delete_long(key)?;
     }
     Ok(())

@@ -24,10 +24,12 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
         Command::PutManifest(put) | Command::RestorePartialManifest { put, is_fetched: false } => vec![&put.repository],
         Command::DeleteTag { repository, .. }
         | Command::DeleteManifest { repository, .. }
+        | Command::DeleteUnneededManifest { repository, .. }
         | Command::UnlinkBlob { repository, .. }
         | Command::CollectUntagged { repository, .. }
         | Command::DeleteRepository { repository }
         | Command::ShelveRepository { repository } => vec![repository],
+        Command::RollBackTag(rollback) => vec![&rollback.repository],
         Command::MoveTags(changes) => changes.iter().map(|change| &change.repository).collect(),
         Command::Undo(steps) => steps
             .iter()

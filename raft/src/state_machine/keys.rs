@@ -120,6 +120,11 @@ pub(crate) fn changes_floor() -> Vec<u8> {
     key(Keyspace::Meta, &[b"changes-floor"])
 }
 
+/// The row with the revision of the last version of a block that has been forgotten.
+pub(crate) fn blocks_floor() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"blocks-floor"])
+}
+
 /// The prefix of the marks of repositories that are being deleted.
 pub(crate) fn deletions() -> Vec<u8> {
     key(Keyspace::Meta, &[b"deleting/"])

@@ -139,6 +139,33 @@ pub(super) fn delete(state: &mut State<'_>, repository: &RepositoryName, digest:
     }
 }
 
+/// Removes a manifest that the retention rules of `retention_revision` do not keep, unless something has come to need it.
+pub(super) fn delete_unneeded(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    retention_revision: u64,
+) -> Applied {
+    let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, digest))? else {
+        return Ok(Err(state.unknown(repository, Refusal::ManifestUnknown)?));
+    };
+    // The attachments of a blocked image are evidence, too.
+    for manifest in [*digest].iter().chain(&record.subject) {
+        if let Some(refusal) = blocks::refusal_below(state, repository, manifest)? {
+            return Ok(Err(refusal));
+        }
+    }
+    let is_needed = state.get(&keys::kind_revision("retention"))?.unwrap_or(0) != retention_revision
+        || state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
+        || state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0)
+        || state.exists(&keys::fetched(repository, digest))?;
+    if is_needed {
+        return Ok(Err(Refusal::ManifestNeeded));
+    }
+    remove(state, repository, digest, record, Keep::Always)?;
+    Ok(Ok(Outcome::Done))
+}
+
 /// Removes a manifest that can be fetched again, with everything that only it needs. Makes room at once. Others are
 /// refused as unknown.
 pub(super) fn evict(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Applied {

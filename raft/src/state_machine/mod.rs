@@ -25,6 +25,7 @@ mod reader;
 mod reports;
 mod repositories;
 mod requests;
+mod rollback;
 mod seats;
 mod shelf;
 mod sizes;
@@ -46,6 +47,7 @@ pub(crate) use reader::Reader;
 pub(crate) use requests::WINDOW as REQUESTS_WINDOW;
 pub(crate) use sizes::{all_measured, exceeded, used};
 pub(crate) use state::{Requests, State};
+pub(crate) use undo::revival_refusal;
 
 use crate::answer::{Answer, Outcome, Refusal};
 use crate::command::{Command, Proposal};
@@ -84,6 +86,10 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::FetchManifest(put) => manifests::put(state, put, true),
         Command::RestorePartialManifest { put, is_fetched } => manifests::restore_partial(state, put, *is_fetched),
         Command::DeleteManifest { repository, digest } => manifests::delete(state, repository, digest),
+        Command::DeleteUnneededManifest { repository, digest, retention_revision } => {
+            manifests::delete_unneeded(state, repository, digest, *retention_revision)
+        }
+        Command::RollBackTag(rollback) => rollback::roll_back(state, rollback),
         Command::DeleteTag { repository, tag, condition } => tags::delete(state, repository, tag, *condition),
         Command::ChangeDocuments { changes, condition, rules } => {
             documents::change(state, changes, *condition, rules.as_deref(), None, &[])

@@ -194,6 +194,23 @@ pub(super) fn over_quota(
     exceeded(state.rules(), repository, bytes, may_be_signature, |key| state.get(key), |key| state.get(key))
 }
 
+/// The refusal if a repository has no room for `bytes` that it keeps as deleted, and that would no longer count as such.
+pub(super) fn over_quota_after_revival(
+    state: &State<'_>,
+    repository: &RepositoryName,
+    bytes: u64,
+    may_be_signature: bool,
+) -> Result<Option<Refusal>, StorageError> {
+    let number = |key: &[u8]| {
+        let stored: Option<u64> = state.get(key)?;
+        if key.starts_with(&keys::deleted_size("")) {
+            return Ok(stored.map(|deleted| deleted.saturating_sub(bytes)));
+        }
+        Ok(stored)
+    };
+    exceeded(state.rules(), repository, bytes, may_be_signature, number, |key| state.get(key))
+}
+
 /// The refusal if a repository may not hold `bytes` more. `number` and `record` read a row.
 ///
 /// Once the cluster has had a signer, signatures may exceed a quota a little: an image that just fits could not run otherwise.

@@ -25,12 +25,7 @@ pub(super) fn check(
         return Ok(None);
     }
     let current = state.get::<TagRecord>(&keys::tag(repository, tag))?.map(|record| record.digest);
-    let holds = condition.is_none_or(|condition| match condition {
-        Condition::Absent => current.is_none(),
-        Condition::Present => current.is_some(),
-        Condition::At(digest) => current == Some(digest),
-    });
-    if !holds {
+    if condition.is_some_and(|condition| !condition.is_met_by(current)) {
         return Ok(Some(Refusal::ConditionFailed { repository: repository.clone(), tag: tag.clone(), current }));
     }
     let moves = current.is_some() && current.as_ref() != digest;

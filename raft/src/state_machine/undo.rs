@@ -4,13 +4,13 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::manifests::Keep;
 use super::{Applied, State, blobs, blocks, keys, manifests, sizes, tags};
-use crate::answer::Outcome;
+use crate::answer::{Outcome, Refusal};
 use crate::command::{UndoAction, UndoStep};
 use crate::names::{RepositoryName, Tag};
 use crate::records::{
     BlobRecord, FormerManifest, Lineage, ManifestRecord, Parents, RepositoryDeletion, TagPush, TagRecord, TagVersion,
 };
-use crate::rules::MissingContent;
+use crate::rules::{MissingContent, Rules};
 
 /// Takes the steps that are possible.
 pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
@@ -36,15 +36,14 @@ pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
     Ok(Ok(Outcome::Done))
 }
 
-fn revive(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
-    let Some(FormerManifest { record, remains, .. }) = state.get(&keys::former(repository, digest))? else {
-        return Ok(());
-    };
-    let remains = remains.unwrap_or_default();
-    let can_be_listed = record.subject.is_none() || remains.referrer.is_some();
-    if !can_be_listed || !(remains.is_partial || has_content(state, repository, &record)?) {
+/// Brings a deleted manifest back with its blobs, unless there is a [`revival_refusal`].
+pub(super) fn revive(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
+    let Some(former) = state.get::<FormerManifest>(&keys::former(repository, digest))? else { return Ok(()) };
+    if revival_refusal(state.rules(), repository, digest, &former, |key| state.exists(key))?.is_some() {
         return Ok(());
     }
+    let record = former.record;
+    let remains = former.remains.unwrap_or_default();
     let Some(mut blob) = state.get::<BlobRecord>(&keys::blob(digest))? else { return Ok(()) };
     blob.manifests += 1;
     sizes::begin(state, &keys::manifest(repository, digest), repository, &mut blob)?;
@@ -65,27 +64,49 @@ fn revive(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -
     sizes::pushed(state, repository)
 }
 
-/// Whether everything is here that a push of the manifest would need (invariant I3).
-fn has_content(state: &State<'_>, repository: &RepositoryName, record: &ManifestRecord) -> Result<bool, StorageError> {
-    let allowed = state.rules().missing_content(repository);
-    let has = |digest: &Digest, places: &[fn(&RepositoryName, &Digest) -> Vec<u8>]| {
-        places
-            .iter()
-            .try_fold(false, |is_found, key| Ok::<_, StorageError>(is_found || state.exists(&key(repository, digest))?))
+/// Why a deleted manifest cannot return. It needs everything that its push would need (invariant I3), unless it was incomplete
+/// before. `exists` says whether there is a row with a key.
+pub(crate) fn revival_refusal(
+    rules: &Rules,
+    repository: &RepositoryName,
+    digest: &Digest,
+    former: &FormerManifest,
+    exists: impl Fn(&[u8]) -> Result<bool, StorageError>,
+) -> Result<Option<Refusal>, StorageError> {
+    let record = &former.record;
+    if !exists(&keys::blob(digest))? {
+        return Ok(Some(Refusal::ManifestUnknown));
+    }
+    if !former.can_be_listed() {
+        return Ok(Some(Refusal::ReferrerNotKept));
+    }
+    let allowed = rules.missing_content(repository);
+    if allowed == MissingContent::All || former.remains.as_ref().is_some_and(|remains| remains.is_partial) {
+        return Ok(None);
+    }
+    let has_manifest = |digest: &Digest| exists(&keys::manifest(repository, digest));
+    let has_blob = |digest: &Digest| {
+        Ok::<_, StorageError>(exists(&keys::link(repository, digest))? || exists(&keys::shelved(repository, digest))?)
     };
-    let mut is_whole = true;
-    for blob in record.blobs.iter().filter(|_| allowed != MissingContent::All) {
-        is_whole &= has(blob, &[keys::link, keys::shelved])?;
+    let mut missing = Vec::new();
+    for blob in &record.blobs {
+        if !has_blob(blob)? {
+            missing.push(*blob);
+        }
     }
     if allowed == MissingContent::Reject {
         for child in &record.manifests {
-            is_whole &= has(child, &[keys::manifest])?;
+            if !has_manifest(child)? {
+                missing.push(*child);
+            }
         }
         for entry in &record.either {
-            is_whole &= has(entry, &[keys::link, keys::shelved, keys::manifest])?;
+            if !has_blob(entry)? && !has_manifest(entry)? {
+                missing.push(*entry);
+            }
         }
     }
-    Ok(is_whole)
+    Ok(if missing.is_empty() { None } else { Some(Refusal::ContentMissing(missing)) })
 }
 
 fn revert(

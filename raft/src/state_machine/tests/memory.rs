@@ -6,9 +6,10 @@ use std::ops::Bound;
 use flotilla_storage::{PresentRows, StorageError};
 use uuid::Uuid;
 
+use super::preconditions::assert_unchanged;
 use crate::answer::Answer;
 use crate::command::{Command, Proposal};
-use crate::state_machine::{Layout, Reader, Requests, State, apply, load_rules};
+use crate::state_machine::{Layout, Reader, Requests, State, apply, decide, load_rules};
 use crate::wire::{self, Kind};
 
 #[derive(Default)]
@@ -55,6 +56,9 @@ impl Memory {
             answers.push(release(&mut state, proposal).expect("sound rows"));
         }
         let (time_ms, rows) = (state.time_ms(), state.into_rows());
+        if let ([proposal], [Answer { result: Err(_), .. }]) = (proposals, &answers[..]) {
+            self.check_refusal(proposal, &mut requests);
+        }
         (self.index, self.time_ms, self.requests) = (index, time_ms, requests);
         for (key, value) in rows {
             match value {
@@ -64,6 +68,18 @@ impl Memory {
             };
         }
         answers
+    }
+
+    /// Decides a refused proposal again, without the bookkeeping of requests and history, and checks that it changes nothing.
+    fn check_refusal(&self, proposal: &Proposal, requests: &mut Requests) {
+        let rules = load_rules(self).expect("sound rows").into();
+        let layout = Layout::load(self).expect("a sound row");
+        let mut state = State::new(self, BTreeSet::from([1, 2, 3]), self.time_ms, rules, layout, requests);
+        state.set_index(self.index + 1);
+        state.begin(proposal);
+        if decide(&mut state, proposal).expect("sound rows").is_err() {
+            assert_unchanged(self, &proposal.command, state.into_rows());
+        }
     }
 
     pub(super) fn one(&mut self, command: Command) -> Answer {

@@ -3,6 +3,7 @@
 mod accounts;
 mod follows;
 mod memory;
+mod preconditions;
 mod scenario;
 mod undo;
 

@@ -12,7 +12,8 @@ use flotilla_storage::{Algorithm, Digest};
 use super::memory::Memory;
 use crate::answer::Refusal;
 use crate::command::{
-    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Pulled, TagChange, UndoAction, UndoStep,
+    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Pulled, TagChange, TagRollback,
+    UndoAction, UndoStep,
 };
 use crate::records::{Candidate, DocumentVersion, RepositoryRecord, RepositorySize, TagRecord};
 use crate::state_machine::{Layout, Reader, keys};
@@ -73,7 +74,8 @@ fn change(word: &str) -> TagChange {
 /// `collect LIMIT [ORPHANS]` · `collect-untagged REPO NAMES` · `document NAME REVISION|- [TEXT]` ·
 /// `documents REVISION|first|- NAME=TEXT|-…` · `level LEVEL` · `delete-repository REPO` · `pull REPO NAME TIME` ·
 /// `space RULES` · `evict REPO NAME` · `release REPO NAMES` · `block NAME NAMES|-` · `fetch …` as `put …` ·
-/// `shelve REPO` · `resume REPO` · `revive REPO NAME` · `withdraw REPO NAME` · `revert REPO TAG FROM TO`
+/// `shelve REPO` · `resume REPO` · `revive REPO NAME` · `withdraw REPO NAME` · `revert REPO TAG FROM TO` ·
+/// `roll-back REPO TAG NAME DELETED|- [CONDITION]` · `delete-unneeded REPO NAME RETENTION_REVISION`
 pub(super) fn command(line: &str) -> Command {
     let words: Vec<&str> = line.split_whitespace().collect();
     let repository = words[1].split(':').next().and_then(|name| name.parse().ok());
@@ -139,6 +141,18 @@ pub(super) fn command(line: &str) -> Command {
             let action = UndoAction::Revert { tag: words[2].parse().expect("a tag"), from, to };
             Command::Undo(vec![UndoStep { repository, action }])
         }
+        "roll-back" => Command::RollBackTag(Box::new(TagRollback {
+            repository,
+            tag: words[2].parse().expect("a tag"),
+            digest: digest(words[3]),
+            deleted: list(words.get(4)),
+            condition: condition(words.get(5)),
+        })),
+        "delete-unneeded" => Command::DeleteUnneededManifest {
+            repository,
+            digest: digest(words[2]),
+            retention_revision: words[3].parse().expect("a revision"),
+        },
         "release" => {
             Command::ReleaseBlobs(list(words.get(2)).into_iter().map(|blob| (repository.clone(), blob)).collect())
         }

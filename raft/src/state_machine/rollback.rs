@@ -1,0 +1,85 @@
+//! Points a tag at an image that may have been deleted. Everything is checked before the first write, so that a refused rollback
+//! brings nothing back.
+
+use std::collections::BTreeSet;
+
+use flotilla_storage::{Digest, StorageError};
+
+use super::{Applied, State, keys, sizes, tags, undo};
+use crate::answer::{Outcome, Refusal};
+use crate::command::TagRollback;
+use crate::records::{BlobRecord, FormerManifest, RepositoryDeletion};
+
+/// Brings the deleted manifests back and moves the tag: both or neither.
+pub(super) fn roll_back(state: &mut State<'_>, rollback: &TagRollback) -> Applied {
+    if let Some(refusal) = refusal(state, rollback)? {
+        return Ok(Err(refusal));
+    }
+    for digest in &rollback.deleted {
+        undo::revive(state, &rollback.repository, digest)?;
+    }
+    tags::put(state, &rollback.repository, &rollback.tag, &rollback.digest)?;
+    Ok(Ok(Outcome::Done))
+}
+
+fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>, StorageError> {
+    let TagRollback { repository, tag, digest, condition, deleted } = rollback;
+    if let Some(refusal) = state.being_deleted(repository)? {
+        return Ok(Some(refusal));
+    }
+    if let Some(refusal) = tags::check(state, repository, tag, Some(digest), *condition)? {
+        return Ok(Some(refusal));
+    }
+    if is_of_deleted_repository(state, rollback)? {
+        return Ok(Some(Refusal::ManifestUnknown));
+    }
+    // The keys of the manifests that would be back.
+    let mut revived = BTreeSet::new();
+    // The manifests and blobs that would count towards quotas again.
+    let mut returning = BTreeSet::new();
+    for part in deleted {
+        if state.exists(&keys::manifest(repository, part))? {
+            continue;
+        }
+        let Some(former) = state.get::<FormerManifest>(&keys::former(repository, part))? else {
+            return Ok(Some(Refusal::ManifestUnknown));
+        };
+        let exists = |key: &[u8]| Ok(revived.contains(key) || state.exists(key)?);
+        if let Some(refusal) = undo::revival_refusal(state.rules(), repository, part, &former, exists)? {
+            return Ok(Some(refusal));
+        }
+        revived.insert(keys::manifest(repository, part));
+        returning.insert(*part);
+        for blob in former.record.named() {
+            if state.exists(&keys::shelved(repository, &blob))? {
+                returning.insert(blob);
+            }
+        }
+    }
+    let key = keys::manifest(repository, digest);
+    if !revived.contains(&key) && !state.exists(&key)? {
+        return Ok(Some(Refusal::ManifestUnknown));
+    }
+    if returning.is_empty() {
+        return Ok(None);
+    }
+    sizes::over_quota_after_revival(state, repository, size_bytes(state, &returning)?, tag.companion_of().is_some())
+}
+
+/// Whether the image was deleted with its whole repository. Only the restore of the repository brings that back.
+fn is_of_deleted_repository(state: &State<'_>, rollback: &TagRollback) -> Result<bool, StorageError> {
+    let Some(deletion) = state.get::<RepositoryDeletion>(&keys::deleted(&rollback.repository))? else {
+        return Ok(false);
+    };
+    let former: Option<FormerManifest> = state.get(&keys::former(&rollback.repository, &rollback.digest))?;
+    Ok(former.is_some_and(|former| former.deleted_at <= deletion.ended))
+}
+
+fn size_bytes(state: &State<'_>, digests: &BTreeSet<Digest>) -> Result<u64, StorageError> {
+    let mut total = 0_u64;
+    for digest in digests {
+        let blob: BlobRecord = state.get(&keys::blob(digest))?.unwrap_or_default();
+        total = total.saturating_add(blob.size);
+    }
+    Ok(total)
+}
