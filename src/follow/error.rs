@@ -12,6 +12,9 @@ pub(crate) enum FollowError {
     /// It tries again.
     #[error("{0}")]
     Temporary(String),
+    /// It tries again. This site has no quorum, or could not confirm a change.
+    #[error(transparent)]
+    Unconfirmed(#[from] ProposeError),
     /// It tries again, but somebody has to grant a permission first.
     #[error("{0}")]
     Denied(String),
@@ -56,11 +59,30 @@ macro_rules! temporary {
     )+};
 }
 
-temporary!(StorageError, SealError, BlobError, ProposeError, ReadError, anyhow::Error);
+temporary!(StorageError, SealError, BlobError, ReadError, anyhow::Error);
 
-/// Not 503, which would make the command wait for this cluster.
+/// Trouble with the other site is not 503, which would make the command wait for this cluster.
 impl From<FollowError> for HttpError {
     fn from(error: FollowError) -> Self {
-        Self::conflict(error.to_string())
+        match error {
+            // The change may still take effect, so this must not look like a refusal.
+            FollowError::Unconfirmed(error) => error.into(),
+            other => Self::conflict(other.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::ResponseError as _;
+    use actix_web::http::StatusCode;
+
+    use super::*;
+
+    #[test]
+    fn a_change_of_role_with_an_unknown_outcome_is_not_a_conflict() {
+        let status = |error: FollowError| HttpError::from(error).error_response().status();
+        assert_eq!(status(ProposeError::OutcomeUnknown.into()), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(status(Refusal::FollowConflict("it has changed".into()).into()), StatusCode::CONFLICT);
     }
 }

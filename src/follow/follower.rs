@@ -84,7 +84,9 @@ impl Follower {
         let mut pause = PAUSE_MIN;
         loop {
             match work().await {
-                Err(error @ (FollowError::Temporary(_) | FollowError::Denied(_))) => self.show(duty, Some(&error)),
+                Err(error @ (FollowError::Temporary(_) | FollowError::Unconfirmed(_) | FollowError::Denied(_))) => {
+                    self.show(duty, Some(&error))
+                }
                 result => {
                     self.show(duty, None);
                     return result;

@@ -99,6 +99,7 @@ impl Delivery {
                 (self.cursor, self.pause, self.retry_at) = (stored.clone(), PAUSE_MIN, Instant::now());
             }
             self.note_gap(pending.floor);
+            self.note_forgotten_blocks(pending.blocks_floor);
             let is_done = Instant::now() >= self.retry_at && self.send_all(&sender, &pending).await?;
             self.save_if_due().await;
             if !is_done {
@@ -130,6 +131,19 @@ impl Delivery {
             self.cursor.place = Place::after(floor);
             self.save_within(SAVED_WITHIN);
         }
+    }
+
+    /// Reports events that were lost with old versions of blocks. The cursor stays, because the other events are still there.
+    fn note_forgotten_blocks(&mut self, floor: u64) {
+        let is_reported = self.cursor.gap.is_some_and(|gap| gap.last >= floor);
+        if self.cursor.place >= Place::after(floor) || is_reported {
+            return;
+        }
+        let Place { revision, number } = self.cursor.place;
+        let first = revision + u64::from(number == u32::MAX);
+        tracing::error!(hook = self.hook.name, first, last = floor, "a hook has missed changes of blocks");
+        self.cursor.gap = Some(Gap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
+        self.save_within(SAVED_WITHIN);
     }
 
     /// Returns whether the receiver has accepted all events.

@@ -90,6 +90,8 @@ pub(super) struct Pending {
     pub(super) has_more: bool,
     /// The changes up to this revision have been forgotten.
     pub(super) floor: u64,
+    /// Changes of blocks up to this revision may have been forgotten; 0 if the hook does not want them.
+    pub(super) blocks_floor: u64,
 }
 
 /// The events after a place, or after the stored cursor if that is further. `applied` must have been applied. Blocks.
@@ -136,7 +138,9 @@ pub(super) fn pending(
     events.sort_by_key(|event| event.place);
     // Read last, because changes may have been forgotten in the meantime.
     let floor = registry.changes_floor()?;
-    Ok(Pending { stored, events, end, has_changes, has_more: last.is_some(), floor })
+    let wants_blocks = hook.events.contains(&EventType::BlockPut) || hook.events.contains(&EventType::BlockDelete);
+    let blocks_floor = if wants_blocks { registry.blocks_floor()? } else { 0 };
+    Ok(Pending { stored, events, end, has_changes, has_more: last.is_some(), floor, blocks_floor })
 }
 
 /// The changes of blocks between two places. Their revisions change no tags, so they are numbered from 0, by name.

@@ -111,7 +111,7 @@ impl HookStatus {
         };
         let lost = self.gap.as_ref().map(|HookGap { first, last }| {
             let message = format!(
-                "the hook {name} has missed the events of revisions {first} to {last}, which are older than `history`"
+                "the hook {name} has missed the events of revisions {first} to {last}, or some of them, because they are no longer kept"
             );
             let remedy = "Let the receiver compare its state with the registry. This is reported for a day";
             Problem::new(ProblemKind::HookGap, name, message, remedy)

@@ -8,6 +8,7 @@ mod incident;
 mod plan;
 mod pushed;
 mod report;
+mod skipped;
 mod versions;
 
 use std::time::Duration;
@@ -64,7 +65,10 @@ pub(crate) async fn undo(
         Some(actor::current()).filter(|name| !name.is_empty()).map_or(ANONYMOUS.to_owned(), |name| name.to_string());
     let until = rfc3339(consensus.registry().last_change_ms()?);
     report.reversal = Some(Reversal { by, since: report.unchanged_since.clone().min(until.clone()), until });
-    report.settle(make_plan(consensus, &incident).await?.report.into_conflicts());
+    let rest = make_plan(consensus, &incident).await?;
+    let registry = consensus.registry().clone();
+    let rules = consensus.rules();
+    report.settle(blocking_http(move || skipped::conflicts(&registry, &rules, rest)).await?);
     Ok(report)
 }
 

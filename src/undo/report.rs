@@ -124,18 +124,4 @@ impl UndoReport {
         self.conflicts = conflicts;
         self.applied = true;
     }
-
-    /// For a plan that was made right after an undo: everything that this has not achieved.
-    pub(super) fn into_conflicts(mut self) -> Vec<UndoConflict> {
-        let incomplete = self
-            .tags
-            .iter()
-            .map(RevertedTag::name)
-            .chain(self.restored)
-            .map(|name| (name, "a part of its image is no longer kept"));
-        let needed = self.removed.into_iter().map(|name| (name, "a tag or an index names it"));
-        self.conflicts
-            .extend(incomplete.chain(needed).map(|(name, reason)| UndoConflict { name, reason: reason.to_owned() }));
-        self.conflicts
-    }
 }

@@ -278,6 +278,32 @@ fn a_refused_event_is_retried_and_reported_until_a_person_skips_it() -> Result<(
 }
 
 #[test]
+fn forgotten_versions_of_a_block_are_a_gap_that_costs_no_other_event() -> Result<()> {
+    let receiver = Receiver::start()?;
+    with_secrets(1, &[], async |cluster| {
+        let client = cluster.client();
+        receiver.answer("blocks", 503);
+        receiver.answer("tags", 503);
+        let hooks =
+            [receiver.hook("blocks", "events: [tag.put, block.put]"), receiver.hook("tags", "events: [tag.put]")];
+        client.apply(&hooks.concat()).await?;
+        push(&client, "app", "first").await?;
+        for version in 0..=flotilla_raft::VERSIONS_MAX {
+            client
+                .apply(&format!("{{kind: block, name: b, image: 'other.example/app:v1', reason: CVE-{version}}}"))
+                .await?;
+        }
+        push(&client, "app", "last").await?;
+        receiver.answer("blocks", 200);
+        let said = status_shows(cluster, "the hook blocks has missed the events").await?;
+        ensure!(!said.contains("hook tags has missed"), "{said}");
+        let events = receiver.events_up_to("blocks", "tag.put app:last").await?;
+        ensure!(events[0] == "tag.put app:first", "{events:?}");
+        Ok(())
+    })
+}
+
+#[test]
 fn only_a_hook_that_has_missed_events_reports_a_gap() -> Result<()> {
     let receiver = Receiver::start()?;
     with_secrets(1, &[], async |cluster| {
