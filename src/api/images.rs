@@ -5,25 +5,23 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use actix_web::http::StatusCode;
-use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, get, web};
+use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{DocumentName, ManifestRecord, RepositoryName, Tag};
+use flotilla_raft::{DocumentName, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::audit::abbreviated;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::record::HandlerNotes;
 use crate::http::request::query;
 use crate::http::revision::answer;
-use crate::http::view::{Repository, View};
+use crate::http::view::{Grant, Handout, Item, Purpose, Repository, View};
 use crate::node::Node;
 use crate::oci::extract::encoded;
-use crate::oci::{manifests, past};
+use crate::oci::{content, past};
 use crate::timestamp::rfc3339;
 use crate::values::patterns;
 
@@ -147,11 +145,42 @@ impl Display for Position {
 
 /// A manifest whose content has not been read yet, and the blobs that it names with their sizes in bytes.
 struct FoundManifest {
-    repository: Repository,
-    digest: Digest,
-    record: ManifestRecord,
+    repository: RepositoryName,
+    grant: Grant,
     blobs: Vec<(Digest, u64)>,
     fetched: bool,
+}
+
+/// What a client wants to have listed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListedContent {
+    /// Only the tags.
+    Tags,
+    /// The tags and the manifests.
+    Images,
+    /// The tags, the manifests, and the deleted manifests that blocks keep as evidence.
+    ImagesAndEvidence,
+}
+
+impl ListedContent {
+    fn of(request: &HttpRequest) -> Self {
+        if query(request, "manifests").is_some_and(|wanted| wanted == "false") {
+            Self::Tags
+        } else if query(request, "evidence").is_some_and(|wanted| wanted == "true") {
+            Self::ImagesAndEvidence
+        } else {
+            Self::Images
+        }
+    }
+
+    /// The end of a query that asks for this.
+    pub(crate) fn parameter(self) -> &'static str {
+        match self {
+            Self::Tags => "&manifests=false",
+            Self::Images => "",
+            Self::ImagesAndEvidence => "&evidence=true",
+        }
+    }
 }
 
 /// What a page contains, before the manifests have been read.
@@ -175,6 +204,7 @@ struct Rows {
         ("revision" = Option<u64>, Query, description = "Default: the current revision"),
         ("repository" = Option<String>, Query, description = "A glob, such as `team/**`"),
         ("manifests" = Option<bool>, Query, description = "`false` to list only tags"),
+        ("evidence" = Option<bool>, Query, description = "`true` to include deleted manifests that a block keeps"),
         ("after" = Option<String>, Query, description = "Only entries after this one, from a `Link`"),
     ),
     responses(
@@ -189,11 +219,11 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
     let wanted = patterns::filter(&pattern)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let after = query(&request, "after").map(|text| text.parse()).transpose()?;
-    let only_tags = query(&request, "manifests").is_some_and(|wanted| wanted == "false");
+    let listed = ListedContent::of(&request);
     let freshness = node.catch_up().await?;
     let revision = past::revision(&node.oci, &request).await?.unwrap_or(node.consensus.applied_index());
     let view = View::of(&request)?;
-    let rows = blocking_http(move || read(&view, revision, after, &wanted, only_tags)).await?;
+    let rows = blocking_http(move || read(&view, revision, after, &wanted, listed)).await?;
     past::still_kept(&node.oci, revision)?;
 
     let mut images = Images {
@@ -203,33 +233,28 @@ pub(super) async fn list_images(node: web::Data<Node>, request: HttpRequest) -> 
         blocks: rows.blocks.into_values().collect(),
         withheld: rows.withheld,
     };
-    for FoundManifest { repository, digest, record, blobs, fetched } in rows.manifests {
-        let content = match manifests::bytes(&node.oci, &digest, &record).await {
+    for FoundManifest { repository, grant, blobs, fetched } in rows.manifests {
+        let content = match content::read(&node.oci, &grant).await {
             Ok(bytes) => Some(STANDARD.encode(bytes)),
             // The other images can still be exported.
             Err(error) if error.error_response().status() == StatusCode::SERVICE_UNAVAILABLE => None,
             Err(error) => return Err(error),
         };
         let blobs = blobs.into_iter().map(|(digest, bytes)| SizedBlob { digest, bytes }).collect();
-        let (media_type, bytes) = (record.media_type, record.size);
-        let repository = repository.name().clone();
         images.manifests.push(ImageManifest {
             repository,
-            digest,
-            media_type,
-            bytes,
+            digest: grant.digest(),
+            media_type: grant.media_type().to_owned(),
+            bytes: grant.size(),
             content,
             blobs,
             fetched: Some(fetched),
         });
     }
-    let manifests =
-        images.manifests.iter().map(|manifest| abbreviated(&manifest.digest.to_string()).to_owned()).collect();
-    request.extensions_mut().insert(HandlerNotes { manifests, ..HandlerNotes::default() });
     let mut response = answer(revision, freshness);
     if let Some(next) = rows.next {
         let (pattern, next) = (encoded(&pattern).to_string(), next.to_string());
-        let what = if only_tags { "&manifests=false" } else { "" };
+        let what = listed.parameter();
         let path = format!("/api/v1/images?revision={revision}&repository={pattern}{what}&after={}", encoded(&next));
         response.insert_header(("link", checked(format_args!("<{path}>; rel=\"next\""))));
     }
@@ -243,8 +268,9 @@ fn read(
     revision: u64,
     after: Option<Position>,
     wanted: &GlobMatcher,
-    only_tags: bool,
+    listed: ListedContent,
 ) -> Result<Rows, StorageError> {
+    let only_tags = listed == ListedContent::Tags;
     let is_wanted = |name: &RepositoryName| wanted.is_match(name.as_str());
     let first_after = |name: Option<&RepositoryName>| {
         Ok::<_, StorageError>(view.next_repository(name, is_wanted)?.map(|next| (next, Within::Tags(None))))
@@ -291,22 +317,22 @@ fn read(
                 let last = manifests.last().map(|(digest, _)| *digest).filter(|_| manifests.len() == limit);
                 room -= manifests.len();
                 let mut within = last.map_or(Within::End, |last| Within::Manifests(Some(last)));
-                for (digest, record) in manifests {
+                for (digest, mut record) in manifests {
+                    if record.is_none() && listed == ListedContent::ImagesAndEvidence {
+                        record = repository.deleted_evidence(&digest, revision)?;
+                    }
                     let Some(record) = record else { continue };
-                    if view.withholds(&digest)? {
+                    let Some(handout) = repository.content(Item::KeptManifest(digest), Purpose::Download)? else {
+                        continue;
+                    };
+                    let Handout::Granted(grant) = handout else {
                         rows.withheld.push(format!("{repository}@{digest}"));
                         continue;
-                    }
+                    };
                     let blobs = repository.blobs_at(&record, revision)?;
                     let fetched = repository.is_fetched(&digest)?;
                     bytes += record.size + view.add_blocks(&digest, &mut rows.blocks)?;
-                    rows.manifests.push(FoundManifest {
-                        repository: repository.clone(),
-                        digest,
-                        record,
-                        blobs,
-                        fetched,
-                    });
+                    rows.manifests.push(FoundManifest { repository: repository.name().clone(), grant, blobs, fetched });
                     if bytes >= PAGE_BYTES {
                         within = Within::Manifests(Some(digest));
                         break;

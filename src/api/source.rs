@@ -21,9 +21,9 @@ use crate::follow::protocol::{
 };
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{query, query_all};
-use crate::http::view::View;
+use crate::http::view::{Handout, Item, Purpose, View};
 use crate::node::Node;
-use crate::oci::{manifests, past};
+use crate::oci::{content, past};
 
 /// How long a request waits for changes, and for how long if there are some in other repositories.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -182,12 +182,14 @@ async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<
     let (offer, _) = offer(&node, &request).await?;
     let repository: RepositoryName = query(&request, "repository").unwrap_or_default().parse()?;
     let digest: Digest = query(&request, "digest").unwrap_or_default().parse()?;
-    let found = blocking_http(move || offer.manifest(&repository, &digest)).await?;
-    let (record, manifest) = found.ok_or_else(|| HttpError::manifest_unknown(digest))?;
-    Ok(web::Json(SourceManifest {
-        content: STANDARD.encode(manifests::bytes(&node.oci, &digest, &record).await?),
-        ..manifest
-    }))
+    let unknown = || HttpError::manifest_unknown(digest);
+    let repository = View::of(&request)?.followed_repository(&offer.scope, repository)?.ok_or_else(unknown)?;
+    let name = repository.name().clone();
+    let (_, manifest) = blocking_http(move || offer.manifest(&name, &digest)).await?.ok_or_else(unknown)?;
+    let handout = repository.content(Item::KeptManifest(digest), Purpose::Download)?;
+    let grant = handout.and_then(Handout::granted).ok_or_else(unknown)?;
+    let content = STANDARD.encode(content::read(&node.oci, &grant).await?);
+    Ok(web::Json(SourceManifest { content, ..manifest }))
 }
 
 /// For followers: lists the blocks and accounts, or returns the texts of some.

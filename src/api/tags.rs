@@ -2,12 +2,11 @@
 
 use actix_web::http::header::LINK;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
+use flotilla_raft::Tag;
 use flotilla_raft::json::Object;
-use flotilla_raft::{Command, Tag, TagChange};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::propose;
 use crate::http::body::read_body;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -17,7 +16,8 @@ use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::http::view::Repository;
 use crate::node::Node;
-use crate::oci::{condition, manifests, past};
+use crate::oci::condition;
+use crate::oci::rollback::{self, MovedTag};
 use crate::timestamp::rfc3339;
 
 /// The maximum number of versions in a page.
@@ -116,6 +116,8 @@ pub(crate) struct RolledBack {
 }
 
 /// Points a tag at the same manifest as at an earlier revision. If its image was deleted since, it is restored.
+///
+/// A rollback that is refused changes nothing.
 #[utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),
@@ -125,7 +127,7 @@ pub(crate) struct RolledBack {
     request_body = Rollback,
     responses(
         (status = 200, body = RolledBack, description = "The tag has been changed"),
-        (status = 403, description = "The repository belongs to an upstream"),
+        (status = 403, description = "The tag is immutable, the image exceeds a quota, or the repository belongs to an upstream"),
         (status = 404, description = "The tag did not exist then, or its image is no longer kept"),
         (status = 410, description = "The revision is no longer kept"),
         (status = 412, description = "The tag points at another manifest, whose digest is in `ETag`"),
@@ -147,12 +149,7 @@ pub(super) async fn roll_back_tag(
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(Rollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("expected {{\"revision\": N}}: {error}")))?;
-    past::reach(&node.oci, revision).await?;
-    let then = past::tag_at(&node.oci, &repository, &tag, revision).await?;
-    let (_, digest) = then.ok_or_else(|| past::tag_did_not_exist(&repository, &tag, revision))?;
-    manifests::restore(&node.oci, &repository, &digest).await?;
-    let change = TagChange { repository: repository.name().clone(), tag, digest: Some(digest), condition };
-    let revision = propose(&node, Command::MoveTags(vec![change])).await?;
+    let MovedTag { revision, digest } = rollback::roll_back(&node.oci, &repository, tag, revision, condition).await?;
     Ok(at_revision(revision, Freshness::Current, &RolledBack { revision, digest: digest.to_string() }))
 }
 

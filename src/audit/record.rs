@@ -40,7 +40,7 @@ pub(crate) struct AuditRecord<'a> {
     /// The digest of the manifest or blob.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<Cow<'a, str>>,
-    /// For a page of an export, the first twelve digits of each manifest on it. A search only returns those that it was for.
+    /// The first twelve digits of each manifest that was read outside of a pull. A search only returns those that it was for.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub(crate) manifests: Cow<'a, [String]>,
     /// Why the request was allowed: `rules[2]`, `admins`, `operator` or `kubernetes`; null if it was refused or needs no

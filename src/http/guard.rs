@@ -29,7 +29,7 @@ use super::locations::Location;
 use super::mirror::Mirror;
 use super::origin::Origins;
 use super::readiness::Readiness;
-use super::record::{Audited, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
+use super::record::{Audited, ContentNotes, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
 use super::route::{Answers, Route, is_page};
 use super::socket::Socket;
 use crate::access::{Access, Client, decode_basic};
@@ -387,8 +387,10 @@ pub(crate) async fn guard(
             audited.login = notes.login.or(audited.login.take());
             audited.client = notes.client.or(audited.client.take());
             audited.also.extend(notes.also);
-            audited.manifests = notes.manifests;
         });
+    }
+    if let Some(notes) = request.as_ref().and_then(|request| request.extensions_mut().remove::<ContentNotes>()) {
+        record.note(|audited| notes.add_to(audited));
     }
     record.answered(answer.status().as_u16(), answer.headers());
     in_flight.iter().for_each(|in_flight| in_flight.waits());

@@ -10,15 +10,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use actix_web::HttpMessage as _;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{Payload, ServiceRequest};
 use actix_web::error::PayloadError;
 use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderValue};
+use actix_web::{HttpMessage as _, HttpRequest};
 use bytes::Bytes;
 use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
 use futures::Stream;
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -27,12 +29,13 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::DOCKER_CONTENT_DIGEST;
 use super::FLOTILLA_REVISION;
+use super::checked;
 use super::last_hour::LastHour;
 use super::readiness::InFlight;
 use super::request::text;
 use super::route::{MANIFEST, is_page};
 use crate::access::{Client, Reason};
-use crate::audit::{AuditLog, AuditRecord};
+use crate::audit::{AuditLog, AuditRecord, abbreviated};
 use crate::documents::access::ANONYMOUS;
 use crate::request_id;
 use crate::shares::connections::InUse;
@@ -49,6 +52,9 @@ const TEXT_MAX: usize = 512;
 /// The most tags of a refused transaction that the audit log keeps. It has changed none of them.
 const REFUSED_NAMES_MAX: usize = 10;
 
+/// The most manifests in a record. A page of an export has no more. A promotion may, and notes its images first.
+const MANIFESTS_MAX: usize = 1000;
+
 /// The status of a request whose client disconnected before the response, as nginx logs it.
 const CLIENT_GONE: u16 = 499;
 
@@ -62,8 +68,43 @@ pub(crate) struct HandlerNotes {
     /// The tags that a transaction or rollback is for, as `REPOSITORY:TAG`, or the repository from which a blob is to be
     /// mounted.
     pub(crate) also: Vec<String>,
-    /// The manifests in a page of an export, abbreviated.
-    pub(crate) manifests: Vec<String>,
+}
+
+/// The content that the client's view has handed out for a request. Cheap to clone; clones share their notes.
+#[derive(Clone, Default)]
+pub(super) struct ContentNotes(Arc<Mutex<NotedContent>>);
+
+#[derive(Default)]
+struct NotedContent {
+    manifests: Vec<Digest>,
+    blob: Option<Digest>,
+}
+
+impl ContentNotes {
+    /// The notes of a request, which are kept in its extensions.
+    pub(super) fn of(request: &HttpRequest) -> Self {
+        request.extensions_mut().get_or_insert_with(Self::default).clone()
+    }
+
+    /// Notes a manifest, unless the record is full.
+    pub(super) fn add_manifest(&self, digest: Digest) {
+        let manifests = &mut self.0.lock().manifests;
+        if manifests.len() < MANIFESTS_MAX && !manifests.contains(&digest) {
+            manifests.push(digest);
+        }
+    }
+
+    /// Notes the blob that the response contains.
+    pub(super) fn set_blob(&self, digest: Digest) {
+        self.0.lock().blob = Some(digest);
+    }
+
+    /// Adds the notes to the record of their request.
+    pub(super) fn add_to(&self, audited: &mut Audited) {
+        let noted = self.0.lock();
+        audited.manifests = noted.manifests.iter().map(|digest| abbreviated(&digest.to_string()).to_owned()).collect();
+        audited.digest = noted.blob.map(checked);
+    }
 }
 
 /// The kind of a request. It never contains names that clients choose, because their number is unlimited.
@@ -200,7 +241,7 @@ impl Record {
             if (400..500).contains(&status) {
                 audited.also.truncate(REFUSED_NAMES_MAX);
             }
-            audited.digest = headers.get(DOCKER_CONTENT_DIGEST).cloned();
+            audited.digest = headers.get(DOCKER_CONTENT_DIGEST).cloned().or(audited.digest.take());
             audited.revision = headers.get(FLOTILLA_REVISION).cloned();
         });
     }
@@ -224,6 +265,13 @@ pub(super) struct Audited {
     pub(super) quorum_lost_s: Option<u64>,
     pub(super) digest: Option<HeaderValue>,
     pub(super) revision: Option<HeaderValue>,
+}
+
+impl Audited {
+    /// Whether the request was for a manifest or a blob.
+    fn names_content(&self) -> bool {
+        self.digest.is_some() || !self.manifests.is_empty()
+    }
 }
 
 /// The beginning of a header.
@@ -281,7 +329,9 @@ impl Drop for Record {
         // Open pages update themselves, and would fill the log.
         let is_view = is_page(&self.path) && self.method.is_safe() && self.status < 400;
         let is_view = is_view && !self.path.starts_with("/login/callback/");
-        if let Some(audited) = self.audit.as_ref().filter(|_| !is_view) {
+        if let Some(audited) = &self.audit
+            && (!is_view || audited.names_content())
+        {
             // Anonymous clients can have an access token, too.
             let client = audited.client.as_ref().filter(|client| !client.name().is_empty());
             let identity = client.map(|client| &*client.identity);

@@ -14,6 +14,7 @@ mod merge;
 mod name;
 mod parts;
 mod platform;
+mod runnable;
 
 pub(crate) use artifact::{Artifact, TITLE};
 pub(crate) use companion::Companion;
@@ -24,3 +25,4 @@ pub(crate) use merge::{Merged, merged};
 pub(crate) use name::{ImageName, Pointer, ShortDigest};
 pub(crate) use parts::Gap;
 pub(crate) use platform::Platform;
+pub(crate) use runnable::may_configure_container;

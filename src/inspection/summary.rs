@@ -50,7 +50,7 @@ impl ImageSummary {
 
 /// A manifest or a configuration; null if the repository does not hold it, or it is too large to be stored in the state.
 fn json_body(repository: &Repository, digest: &Digest) -> Result<Value, StorageError> {
-    Ok(repository.body(digest)?.and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default())
+    Ok(repository.body_for_summary(digest)?.and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default())
 }
 
 /// The name of a platform. Attestations have none, and say «unknown».

@@ -9,13 +9,13 @@ use flotilla_storage::Digest;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use super::content::{self, Content};
+use super::content;
 use super::{DOCKER_CONTENT_DIGEST, Oci};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::error::HttpError;
 use crate::http::record::HandlerNotes;
 use crate::http::request::query;
-use crate::http::view::{Repository, View};
+use crate::http::view::{Handout, Item, Purpose, Repository, View};
 use crate::http::{checked, decimal};
 use crate::request_id;
 
@@ -30,9 +30,9 @@ pub(crate) async fn get(
     digest: &str,
 ) -> Result<HttpResponse, HttpError> {
     let digest: Digest = digest.parse()?;
-    let link = oci.find(|| Ok(repository.link(&digest)?)).await?;
+    let found = oci.find(|| Ok(repository.content(Item::Blob(digest), Purpose::Pull)?)).await?;
     let unknown = || HttpError::blob_unknown(&digest).revision(oci.consensus.applied_index());
-    let link = link.ok_or_else(unknown)?;
+    let grant = found.and_then(Handout::granted).ok_or_else(unknown)?;
     // Clients only upload blobs that they do not find. This one may be lost, and another push brings it back.
     if request.method() == Method::HEAD && !oci.blobs.is_available(&digest).await? {
         return Err(unknown());
@@ -40,6 +40,7 @@ pub(crate) async fn get(
     // The response need not wait for the log, because apply checks again: if the blob is collected before the touch is
     // applied, the manifest that names it is refused (invariant I22).
     if request.method() == Method::HEAD
+        && let Some(link) = repository.link(&digest)?
         && let Some(touch) = touch(oci, repository.name(), &digest, &link)
         && let Ok(turn) = TOUCHES.try_acquire()
     {
@@ -49,10 +50,8 @@ pub(crate) async fn get(
         })));
     }
     let mut answer = HttpResponse::Ok();
-    answer.insert_header((FLOTILLA_REVISION, decimal(link.revision)));
-    let content =
-        Content { digest, size: link.size, inline: link.inline, media_type: "application/octet-stream", hot: false };
-    content::send(oci, request, answer, content).await
+    answer.insert_header((FLOTILLA_REVISION, decimal(grant.revision())));
+    content::send(oci, request, answer, &grant).await
 }
 
 /// `DELETE /v2/<name>/blobs/<digest>`: the blob stays in other repositories.

@@ -17,19 +17,21 @@ const INDEXES_MAX: usize = 20;
 
 const SHARED: &str = "build that platform again, or narrow the block with `flotilla block --platform`";
 
-/// Checks that a manifest of a repository may be sent.
+/// The response to the pull of a blocked manifest: 403, or 404 for a client that asks whether it has to push it.
 ///
 /// # Errors
-/// 403 if it is blocked, or 404 for a client that asks whether it has to push it.
-pub(super) async fn check(
+/// Damaged data.
+pub(super) async fn refusal(
     oci: &Oci,
     request: &HttpRequest,
     repository: &Repository,
     digest: Digest,
-) -> Result<(), HttpError> {
-    let Some(mut refusal) = oci.block_refusal(&digest)? else { return Ok(()) };
+) -> Result<HttpError, HttpError> {
+    let Some(mut refusal) = oci.block_refusal(&digest)? else {
+        return Ok(HttpError::unavailable("the block of this image was just lifted; try again"));
+    };
     if is_before_push(request, repository) {
-        return Err(HttpError::not_found(Code::ManifestUnknown, refusal));
+        return Ok(HttpError::not_found(Code::ManifestUnknown, refusal));
     }
     let read = repository.clone();
     for index in blocking_http(move || read.images().containers(digest, INDEXES_MAX)).await? {
@@ -38,7 +40,7 @@ pub(super) async fn check(
             break;
         }
     }
-    Err(denied(refusal, &digest))
+    Ok(denied(refusal, &digest))
 }
 
 /// The response for a blocked manifest. The audit log takes the digest from it, because a request by tag names none.

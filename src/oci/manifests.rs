@@ -7,9 +7,7 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
-use flotilla_raft::{
-    Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag, UndoAction, UndoStep, level,
-};
+use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag, level};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -23,7 +21,7 @@ use crate::http::FLOTILLA_REVISION;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query_all;
-use crate::http::view::Repository;
+use crate::http::view::{Handout, Item, Purpose, Repository};
 use crate::http::{checked, decimal};
 
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
@@ -54,37 +52,33 @@ pub(crate) async fn get(
         false => HttpError::manifest_unknown(reference),
     })?;
     let mut answer = HttpResponse::Ok();
-    let (digest, record) = match parsed {
+    let (digest, handout, tag_revision) = match parsed {
         Reference::Tag(tag) => {
             let found = match past::revision(oci, request).await? {
                 Some(revision) => by_tag_at(oci, repository, &tag, revision).await?,
                 None => by_tag(oci, repository, &tag).await?,
             };
-            answer.insert_header((FLOTILLA_REVISION, decimal(found.revision)));
             if let Some(warning) = found.freshness.warning() {
                 answer.insert_header(warning);
             }
-            (found.digest, found.record)
+            (found.digest, found.handout, Some(found.revision))
         }
         Reference::Digest(digest) => {
-            let found = oci.find(|| Ok(repository.manifest(&digest)?)).await?;
-            let record = found.ok_or_else(|| unknown(oci, reference))?;
-            answer.insert_header((FLOTILLA_REVISION, decimal(record.revision)));
-            (digest, record)
+            let found = oci.find(|| Ok(repository.content(Item::Manifest(digest), Purpose::Pull)?)).await?;
+            (digest, found.ok_or_else(|| unknown(oci, reference))?, None)
         }
     };
-    if oci.is_blocked(&digest)? {
-        Box::pin(blocked::check(oci, request, repository, digest)).await?;
-    }
+    let Handout::Granted(grant) = handout else {
+        return Err(Box::pin(blocked::refusal(oci, request, repository, digest)).await?);
+    };
+    answer.insert_header((FLOTILLA_REVISION, decimal(tag_revision.unwrap_or(grant.revision()))));
     oci.pulls.note(repository.name(), &digest);
-    let content =
-        Content { digest, size: record.size, inline: record.inline, media_type: &record.media_type, hot: true };
-    content::send(oci, request, answer, content).await
+    content::send(oci, request, answer, &grant).await
 }
 
 struct Tagged {
     digest: Digest,
-    record: ManifestRecord,
+    handout: Handout,
     revision: u64,
     freshness: Freshness,
 }
@@ -95,8 +89,8 @@ async fn by_tag(oci: &Oci, repository: &Repository, tag: &Tag) -> Result<Tagged,
     // one.
     for _ in 0..ATTEMPTS {
         let Some(found) = repository.tag(tag)? else { break };
-        if let Some(record) = repository.manifest(&found.digest)? {
-            return Ok(Tagged { digest: found.digest, record, revision: found.revision, freshness });
+        if let Some(handout) = repository.content(Item::Manifest(found.digest), Purpose::Pull)? {
+            return Ok(Tagged { digest: found.digest, handout, revision: found.revision, freshness });
         }
     }
     Err(freshness.missing(unknown(oci, tag)))
@@ -107,11 +101,8 @@ async fn by_tag(oci: &Oci, repository: &Repository, tag: &Tag) -> Result<Tagged,
 async fn by_tag_at(oci: &Oci, repository: &Repository, tag: &Tag, revision: u64) -> Result<Tagged, HttpError> {
     let absent = || past::tag_did_not_exist(repository, tag, revision).revision(revision);
     let (began, digest) = past::tag_at(oci, repository, tag, revision).await?.ok_or_else(absent)?;
-    let record = match repository.manifest(&digest)? {
-        Some(record) => record,
-        None => repository.former_manifest(&digest)?.ok_or_else(|| unknown(oci, digest))?.record,
-    };
-    Ok(Tagged { digest, record, revision: began, freshness: Freshness::Current })
+    let handout = repository.content(Item::KeptManifest(digest), Purpose::Pull)?.ok_or_else(|| unknown(oci, digest))?;
+    Ok(Tagged { digest, handout, revision: began, freshness: Freshness::Current })
 }
 
 fn unknown(oci: &Oci, reference: impl std::fmt::Display) -> HttpError {
@@ -204,7 +195,8 @@ fn described(repository: &RepositoryName, digest: Digest, bytes: &Bytes, documen
     }
 }
 
-/// The bytes of a manifest, also if it was deleted and is kept for history.
+/// The bytes of a manifest, also if it is blocked or only kept for history. They are for the node's own use: what a client gets
+/// comes from [`Repository::content`].
 ///
 /// # Errors
 /// 503 if no node that has them can be reached.
@@ -212,42 +204,8 @@ pub(crate) async fn bytes(oci: &Oci, digest: &Digest, record: &ManifestRecord) -
     Content { digest: *digest, size: record.size, inline: record.inline, media_type: "", hot: false }.read(oci).await
 }
 
-/// Stores a deleted manifest again that is kept for history, and before it the missing children of an index. Does
-/// nothing if the manifest was not deleted.
-///
-/// # Errors
-/// 404 if it is no longer kept, and those of a push.
-pub(crate) async fn restore(oci: &Oci, repository: &Repository, digest: &Digest) -> Result<(), HttpError> {
-    if repository.manifest(digest)?.is_some() {
-        return Ok(());
-    }
-    if repository.deletion()?.is_some() && repository.former_manifest(digest)?.is_none() {
-        let message = format!("{repository} was deleted: run `flotilla repository restore {repository}` first");
-        return Err(HttpError::not_found(Code::ManifestUnknown, message));
-    }
-    let (read, image) = (repository.clone(), *digest);
-    let deleted = blocking_http(move || read.images().deleted_parts(image)).await?;
-    if deleted.is_empty() && repository.manifest(digest)?.is_none() {
-        return Err(unknown(oci, digest));
-    }
-    for (digest, record) in deleted {
-        // Only this brings back blobs that were deleted as well.
-        if oci.consensus.level() >= level::UNDO {
-            let step = UndoStep { repository: repository.name().clone(), action: UndoAction::Revive(digest) };
-            let answer = oci.consensus.propose(Uuid::new_v4(), Command::Undo(vec![step])).await?;
-            oci.consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
-            if repository.manifest(&digest)?.is_some() {
-                continue;
-            }
-        }
-        let bytes = bytes(oci, &digest, &record).await?;
-        store(oci, repository.name(), None, digest, Some(record.media_type), bytes, Origin::Registry).await?;
-    }
-    Ok(())
-}
-
 /// How long to wait until this node has applied a manifest that it stored.
-const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Where a manifest comes from that no client pushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

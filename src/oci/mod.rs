@@ -13,6 +13,7 @@ pub(crate) mod past;
 pub(crate) mod properties;
 mod referrers;
 pub(crate) mod restore;
+pub(crate) mod rollback;
 mod shared_rows;
 pub(crate) mod tags;
 pub(crate) mod uploads;

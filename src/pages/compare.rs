@@ -12,7 +12,7 @@ use super::image::{Image, unknown};
 use super::{Live, Page, address, limited, short};
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
-use crate::http::view::{Repository, View};
+use crate::http::view::Repository;
 use crate::image::Platform;
 use crate::inspection::platform_name;
 use crate::node::Node;
@@ -27,9 +27,8 @@ pub(super) async fn show(
 ) -> Result<HttpResponse, HttpError> {
     let client = client(request)?;
     let freshness = node.catch_up().await?;
-    let view = View::of(request)?;
     let read = async |reference: &str| {
-        let image = Image::read(node, &view, &repository, reference).await?;
+        let image = Image::read(node, &repository, reference).await?;
         image.ok_or_else(|| freshness.missing(unknown(reference)))
     };
     let images = [read(one).await?, read(other).await?];

@@ -7,7 +7,6 @@ use actix_web::{HttpRequest, HttpResponse};
 use bytesize::ByteSize;
 use flotilla_raft::{Tag, TagVersion};
 use flotilla_storage::{Digest, StorageError};
-use futures::TryStreamExt as _;
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -21,10 +20,11 @@ use crate::documents::access::Permission;
 use crate::escape;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::client;
-use crate::http::view::{Repository, View};
+use crate::http::view::{Handout, Item, Purpose, Repository, View};
 use crate::image::{Artifact, Descriptor, Manifest, Platform, ShortDigest, TITLE};
 use crate::inspection::{ImageSummary, Inspection, PATIENCE, Wanted, platform_name};
 use crate::node::Node;
+use crate::oci::content;
 
 /// The largest manifest or configuration that is shown, in bytes.
 const DOCUMENT_MAX: u64 = 1 << 20;
@@ -54,25 +54,17 @@ pub(super) struct Image {
 
 impl Image {
     /// Reads an image by a tag or a digest; `None` if the repository does not have it.
-    pub(super) async fn read(
-        node: &Node,
-        view: &View,
-        repository: &Repository,
-        reference: &str,
-    ) -> Result<Option<Self>, HttpError> {
+    pub(super) async fn read(node: &Node, repository: &Repository, reference: &str) -> Result<Option<Self>, HttpError> {
         let (read, wanted) = (repository.clone(), reference.to_owned());
         let found = blocking_http(move || {
             let Ok(pointer) = wanted.parse() else { return Ok(None) };
-            let Some(digest) = read.resolve(&pointer)? else { return Ok(None) };
-            Ok::<_, HttpError>(read.manifest(&digest)?.map(|record| (digest, record.size)))
+            read.resolve(&pointer)
         });
-        let Some((digest, size)) = found.await? else { return Ok(None) };
-        // The digests of its layers would be enough to download them.
-        let document =
-            if view.withholds(&digest)? { Value::Null } else { document(node, repository, &digest, size).await };
+        let Some(digest) = found.await? else { return Ok(None) };
+        let Some(document) = json_document(node, repository, Item::Manifest(digest)).await? else { return Ok(None) };
         let manifest = Manifest::of(&document);
         let config = match &manifest.config {
-            Some(config) => linked(node, repository, config.digest).await?,
+            Some(config) => json_document(node, repository, Item::Blob(config.digest)).await?.unwrap_or_default(),
             None => Value::Null,
         };
         Ok(Some(Self { digest, document, manifest, config }))
@@ -99,28 +91,16 @@ impl Image {
     }
 }
 
-/// The JSON document of a blob; null if the repository does not hold it. A manifest may name blobs of other
-/// repositories, which this user may not see.
-async fn linked(node: &Node, repository: &Repository, digest: Digest) -> Result<Value, HttpError> {
-    let read = repository.clone();
-    Ok(match blocking_http(move || read.link(&digest)).await? {
-        Some(link) => document(node, repository, &digest, link.size).await,
-        None => Value::Null,
-    })
-}
-
-/// Reads a JSON document that the repository holds, wherever it is stored; null if that is impossible.
-async fn document(node: &Node, repository: &Repository, digest: &Digest, size: u64) -> Value {
-    if size > DOCUMENT_MAX {
-        return Value::Null;
-    }
-    let (read, small) = (repository.clone(), *digest);
-    if let Ok(Some(body)) = blocking_http(move || read.body(&small)).await {
-        return serde_json::from_slice(&body).unwrap_or_default();
-    }
-    let Ok(pieces) = node.blobs.read(digest, size, 0..size).await else { return Value::Null };
-    let body: Result<Vec<_>, _> = pieces.try_collect().await;
-    body.ok().and_then(|pieces| serde_json::from_slice(&pieces.concat()).ok()).unwrap_or_default()
+/// Reads a manifest or a blob as JSON; `None` if the repository does not hold it. Null if it is blocked for this client, too large
+/// or unreadable.
+async fn json_document(node: &Node, repository: &Repository, item: Item) -> Result<Option<Value>, HttpError> {
+    let grant = match repository.content(item, Purpose::Describe)? {
+        Some(Handout::Granted(grant)) if grant.size() <= DOCUMENT_MAX => grant,
+        Some(_) => return Ok(Some(Value::Null)),
+        None => return Ok(None),
+    };
+    let bytes = content::read(&node.oci, &grant).await.unwrap_or_default();
+    Ok(Some(serde_json::from_slice(&bytes).unwrap_or_default()))
 }
 
 /// What the state says about an image.
@@ -168,7 +148,7 @@ pub(super) async fn show(
     let (client, view) = (client(request)?, View::of(request)?);
     let freshness = node.catch_up().await?;
     let live = Live::images(node, repository.name().as_str());
-    let Some(image) = Image::read(node, &view, &repository, reference).await? else {
+    let Some(image) = Image::read(node, &repository, reference).await? else {
         let Some(content) = deleted(node, request, &client, &repository, reference).await? else {
             return Err(freshness.missing(unknown(reference)));
         };
@@ -177,7 +157,7 @@ pub(super) async fn show(
     // docker builds an index even for a single platform, to add an attestation.
     let mut platforms = image.platforms();
     let only = match (platforms.next(), platforms.next()) {
-        (Some((child, _)), None) => Image::read(node, &view, &repository, &child.digest.to_string()).await?,
+        (Some((child, _)), None) => Image::read(node, &repository, &child.digest.to_string()).await?,
         _ => None,
     };
     drop(platforms);
@@ -370,7 +350,7 @@ async fn nodes(node: &Node, repository: &Repository, image: &Image) -> Result<Ve
         Ok::<_, StorageError>(match read.link(&digest)? {
             None => "–".to_owned(),
             // Small blobs are part of the state.
-            Some(_) if read.body(&digest)?.is_some() => "all".to_owned(),
+            Some(link) if link.inline => "all".to_owned(),
             Some(_) => blobs.holder_names(&digest).join(", "),
         })
     };

@@ -1,6 +1,5 @@
 //! The parts of the pages that say whether an image can be trusted: its facts, findings, packages and attachments.
 
-use actix_web::body::SizedStream;
 use actix_web::http::header::{CONTENT_DISPOSITION, CONTENT_ENCODING};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytesize::ByteSize;
@@ -8,11 +7,12 @@ use flotilla_storage::Digest;
 use maud::{Markup, html};
 
 use super::{address, ago_at, capitalized, limited, short};
-use crate::http::error::{HttpError, blocking_http};
+use crate::http::error::HttpError;
 use crate::http::request::query;
-use crate::http::view::{Repository, View};
+use crate::http::view::{Handout, Item, Purpose, Repository, View};
 use crate::inspection::{Assurance, Attachment, AttachmentRole, Fact, Inspection, PATIENCE, WantedRows};
 use crate::node::Node;
+use crate::oci::content;
 use crate::oci::extract::encoded;
 
 /// How many findings the page of an image has, and how many rows a page with only one list.
@@ -196,9 +196,9 @@ fn attachment(one: &Attachment, now_ms: u64) -> Markup {
 pub(super) async fn download(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;
     let digest: Digest = query(&request, "blob").unwrap_or_default().parse()?;
-    let (freshness, read) = (node.catch_up().await?, repository.clone());
-    let link = blocking_http(move || read.link(&digest)).await?;
-    let size = link.ok_or_else(|| freshness.missing(HttpError::blob_unknown(&digest)))?.size;
+    let freshness = node.catch_up().await?;
+    let grant = repository.content(Item::Blob(digest), Purpose::Download)?.and_then(Handout::granted);
+    let grant = grant.ok_or_else(|| freshness.missing(HttpError::blob_unknown(&digest)))?;
     let name = format!("{}-{:.12}", repository.name().as_str().replace('/', "-"), digest.hex().to_string());
     let mut response = HttpResponse::Ok();
     response.content_type("application/octet-stream").insert_header((CONTENT_ENCODING, "identity"));
@@ -212,8 +212,5 @@ pub(super) async fn download(node: web::Data<Node>, request: HttpRequest) -> Res
             .body(content));
     }
     response.insert_header(file(""));
-    Ok(match blocking_http(move || repository.body(&digest)).await? {
-        Some(body) => response.body(body),
-        None => response.body(SizedStream::new(size, node.blobs.read(&digest, size, 0..size).await?)),
-    })
+    content::send(&node.oci, &request, response, &grant).await
 }

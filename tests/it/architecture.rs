@@ -158,10 +158,54 @@ fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
     ];
     let modules = modules("src")?;
     let names = modules.iter().filter(|(_, code)| code.contains("WholeState")).map(|(module, _)| module.join("/"));
-    let is_handler =
-        |name: &String| ["api", "oci", "pages", "ports", "upstream/pull"].iter().any(|it| name.starts_with(it));
-    let found: Vec<_> = names.filter(is_handler).collect();
+    let found: Vec<_> = names.filter(|name| is_handler(name)).collect();
     ensure!(found == accepted, "read repositories through src/http/view instead: {found:?}");
+    Ok(())
+}
+
+/// Whether a module answers the requests of clients.
+fn is_handler(module: &str) -> bool {
+    ["api", "oci", "pages", "ports", "upstream/pull"].iter().any(|folder| module.starts_with(folder))
+}
+
+/// Invariant I42. These calls read bytes or deleted manifests without regard to blocks, deletions and the audit log.
+#[test]
+fn handlers_and_pages_only_get_content_from_the_view() -> Result<()> {
+    let calls = [
+        "manifests::bytes(",
+        ".read_file(",
+        "blobs.read(",
+        "blobs().read(",
+        "registry.body(",
+        "registry().body(",
+        ".inline_body(",
+        ".body_for_summary(",
+        "Content{digest",
+        ".with_deleted()",
+    ];
+    let accepted = [
+        // The plan of a block needs `admin`, and only contains digests.
+        "api/blocks",
+        "api/blocks/manifests",
+        "api/blocks/places",
+        "api/blocks/versions",
+        // These implement the calls, or take the size of a blob.
+        "oci",
+        "oci/blobs",
+        "oci/content",
+        "oci/manifests",
+        // It stores a manifest again where it was.
+        "oci/rollback",
+        "oci/shared_rows",
+    ];
+    let mut found = Vec::new();
+    for (module, code) in modules("src")? {
+        let code: String = code.split_whitespace().collect();
+        if is_handler(&module.join("/")) && calls.iter().any(|call| code.contains(call)) {
+            found.push(module.join("/"));
+        }
+    }
+    ensure!(found == accepted, "use `Repository::content` instead: {found:?}");
     Ok(())
 }
 

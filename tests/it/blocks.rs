@@ -411,6 +411,47 @@ fn a_digest_alone_is_blocked_wherever_it_is() -> Result<()> {
 }
 
 #[test]
+fn the_digest_of_a_blob_is_refused_unless_the_blob_is_a_manifest() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let image = Image::random(&mut rand::rng(), &[20_000]);
+        client.push("app", "v1", &image, Way::Put).await?;
+        for blob in image.blobs.iter().map(|blob| sha256(blob)) {
+            for name in [format!("app@{blob}"), blob] {
+                let (done, said) = command(cluster, &["block", &name, "--reason", "CVE-1", "--yes"]).await?;
+                ensure!(!done && said.contains("is a blob") && !said.contains("in force"), "{said}");
+            }
+        }
+        ensure!(!client.get("/api/v1/documents").await?.text().contains("CVE-1"));
+        let elsewhere = image.variant("only stored as a blob");
+        client.push_blob("app", &elsewhere.manifest, Way::Put).await?;
+        block(cluster, &format!("app@{}", elsewhere.digest)).await.map(drop)
+    })
+}
+
+#[test]
+fn the_export_of_a_repository_has_a_blocked_image_that_was_deleted_before() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let [bad, harmless] = [(); 2].map(|()| Image::random(&mut rand::rng(), &[100]));
+        for (tag, image) in [("bad", &bad), ("harmless", &harmless)] {
+            client.push("app", tag, image, Way::Put).await?;
+            client.delete(&format!("/v2/app/manifests/{}", image.digest)).await?.expect(&[202])?;
+        }
+        push_small(cluster, "app", "v1").await?;
+        block(cluster, "app:bad").await?;
+        for (repositories, has_evidence) in [("app", true), ("**", false)] {
+            let folder = tempfile::tempdir()?;
+            succeeds(cluster, &["export", "--repository", repositories, &folder.path().display().to_string()]).await?;
+            let has = |bytes: &[u8]| folder.path().join("blobs").join(sha256(bytes).replace(':', "/")).exists();
+            ensure!(has(&bad.manifest) == has_evidence && has(&bad.blobs[1]) == has_evidence, "{repositories}");
+            ensure!(!has(&harmless.manifest), "{repositories}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_node_of_the_former_release_follows_the_block_of_a_digest_alone() -> Result<()> {
     let Some(former) = tools::former()? else { return Ok(()) };
     on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {

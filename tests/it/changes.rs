@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Reply};
-use chaos_tests::cluster::binary;
+use chaos_tests::cluster::{Options, binary};
 use chaos_tests::image::{OCI_MANIFEST, sha256};
+use chaos_tests::tools;
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt as _;
 
-use crate::fixture::{ZEROS, each, has, is_error, on_cluster, on_own_cluster, want};
+use crate::fixture::{SOON, ZEROS, each, has, is_error, on_cluster, on_cluster_with, on_own_cluster, want};
 
 /// Manifests that name nothing are the cheapest content.
 fn manifest(name: &str) -> Bytes {
@@ -107,6 +108,48 @@ fn the_past_of_a_tag_can_be_read_and_brought_back() -> Result<()> {
         want(&clients[0], Method::POST, &rollback, &[("if-match", &quoted("two"))], back(second), &[412]).await?;
         want(&clients[0], Method::POST, &rollback, &[], back(gone), &[404]).await?;
         want(&clients[0], Method::POST, &rollback, &[], "{}", &[400]).await?;
+        Ok(())
+    })
+}
+
+/// Rolls a tag back to a deleted manifest: with a wrong condition, while the tag is immutable, and at last with success.
+async fn check_refused_rollbacks(client: &Client) -> Result<()> {
+    let first = revision(&client.put_manifest("app", "v1", "application/vnd.example", manifest("one")).await?)?;
+    client.put_manifest("app", "v1", "application/vnd.example", manifest("two")).await?.expect(&[201])?;
+    let deleted = format!("/v2/app/manifests/{}", sha256(&manifest("one")));
+    client.delete(&deleted).await?.expect(&[202])?;
+    let path = "/api/v1/repositories/app/tags/v1/rollback";
+    let body = json!({ "revision": first }).to_string();
+
+    want(client, Method::POST, path, &[("if-match", &quoted("other"))], body.clone(), &[412]).await?;
+    client.get(&deleted).await?.expect(&[404])?;
+    client.apply("{kind: settings, immutable_tags: [{name: fixed, repositories: app, tags: v1}]}").await?;
+    want(client, Method::POST, path, &[], body.clone(), &[403]).await?;
+    client.get(&deleted).await?.expect(&[404])?;
+    client.apply("{kind: settings}").await?;
+    want(client, Method::POST, path, &[("if-match", &quoted("two"))], body, &[200]).await?;
+    client.get(&deleted).await?.expect(&[200])?;
+    Ok(())
+}
+
+#[test]
+fn a_refused_rollback_leaves_a_deleted_image_deleted() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        check_refused_rollbacks(&cluster.client()).await
+    })
+}
+
+#[test]
+fn a_refused_rollback_leaves_a_deleted_image_deleted_during_an_upgrade() -> Result<()> {
+    let Some(former) = tools::former()? else { return Ok(()) };
+    on_cluster_with(Options { nodes: 1, binary: Some(former), ..Options::default() }, async |cluster| {
+        cluster.node(0).stop().await?;
+        cluster.node(0).set_program(&binary()?);
+        cluster.node(0).restart()?;
+        cluster.wait_ready(SOON).await?;
+        check_refused_rollbacks(&cluster.client()).await?;
+        let level = cluster.client().get("/api/v1/cluster").await?.json()["level"].as_u64().context("a level")?;
+        ensure!(level < u64::from(flotilla_raft::level::PRECONDITIONS), "the upgrade has completed too early");
         Ok(())
     })
 }

@@ -22,7 +22,7 @@ use crate::http::freshness::Freshness;
 use crate::http::request::{header, query, query_all};
 use crate::http::revision::at_revision;
 use crate::http::view::View;
-use crate::image::Platform;
+use crate::image::{Manifest, Platform};
 use crate::kubernetes::survey::Usage;
 use crate::node::Node;
 use crate::oci::extract::Reference;
@@ -264,16 +264,44 @@ impl<'a> Planner<'a> {
         Ok(digests)
     }
 
+    /// Refuses the digest of a layer or a configuration, whose block would stop nothing. The content decides: otherwise, anybody
+    /// who may push could prevent the block of a manifest by uploading it as a blob.
+    async fn check_not_a_blob(&self, plan: &mut BlockPlan, digest: Digest) -> Result<(), HttpError> {
+        if !self.registry.blob_exists(&digest)? {
+            return Ok(());
+        }
+        let reason = format!(
+            "{digest} is a blob, such as a layer or the ID of an image, and only manifests can be blocked. Block the image by its \
+             tag, or by the digest that `docker images --digests` shows"
+        );
+        let bytes = match (self.registry.body(&digest)?, self.registry.file_blob(&digest)?) {
+            (Some(bytes), _) => Some(bytes),
+            (None, Some(size)) if size <= self.node.config.max_manifest_size.as_u64() => {
+                self.node.oci.read_file(&digest, size).await.ok()
+            }
+            (None, _) => return Err(refused(reason)),
+        };
+        // A block must not depend on a node that is away.
+        let Some(bytes) = bytes else {
+            plan.add_incomplete(reason);
+            return Ok(());
+        };
+        if blocking_http(move || Ok::<_, HttpError>(Manifest::read(&bytes).is_recognized)).await? {
+            return Ok(());
+        }
+        Err(refused(reason))
+    }
+
     /// Adds why the block may not stop the image. `is_known`: the name has led to a digest.
     async fn explain(&self, plan: &mut BlockPlan, is_known: bool, failure: Option<String>) -> Result<(), HttpError> {
+        if let BlockTarget::Digest(digest) | BlockTarget::Image(ImageReference { digest: Some(digest), .. }) =
+            &self.asked.target
+            && plan.places.is_empty()
+        {
+            self.check_not_a_blob(plan, *digest).await?;
+        }
         match (&self.asked.target, &self.repository, failure) {
-            (BlockTarget::Digest(digest), ..) if plan.places.is_empty() => {
-                let (registry, digest) = (self.registry.clone(), *digest);
-                if blocking_http(move || registry.blob_exists(&digest)).await? {
-                    let reason = "this is the digest of a layer or the ID of an image, and only manifests are blocked. Block \
-                                  the image by its tag";
-                    plan.add_incomplete(reason.to_owned());
-                }
+            (BlockTarget::Digest(_), ..) if plan.places.is_empty() => {
                 plan.gaps.push("its platforms, if it is an index: it is not stored here, so block NAME@DIGEST as well".to_owned());
             }
             (BlockTarget::Image(image), _, Some(reason)) => plan.add_incomplete(format!(

@@ -10,9 +10,10 @@ use uuid::Uuid;
 
 use super::plan::PromotionPlan;
 use crate::http::error::{HttpError, blocking_http};
-use crate::http::view::Repository;
+use crate::http::view::{Handout, Item, Purpose, Repository};
 use crate::image::{Companion, Merged, merged};
 use crate::node::Node;
+use crate::oci::content;
 use crate::oci::manifests::{self, Origin};
 
 /// The changes for all images of a promotion.
@@ -55,7 +56,10 @@ impl CompanionTags {
                 Some(_) if kind == Companion::Sbom => None,
                 Some(own) => merge(node, target, own, theirs).await?,
             };
-            if digest.is_none() {
+            if digest.is_none() && own.map_or(Ok(false), |own| node.oci.is_blocked(&own))? {
+                self.warnings
+                    .push(format!("{target}:{tag} is blocked, and was kept: delete this tag, and promote again"));
+            } else if digest.is_none() {
                 self.warnings.push(format!("{target}:{tag} differs from that of the source, and was kept"));
             } else if digest != own {
                 self.changes.insert(key, TagChange { repository: target.name().clone(), tag, digest, condition });
@@ -65,15 +69,17 @@ impl CompanionTags {
     }
 }
 
-/// A manifest of the target with the entries of two others; `None` if they are not of the same kind.
+/// A manifest of the target with the entries of two others; `None` if they are not of the same kind, or one is blocked.
 async fn merge(node: &Node, target: &Repository, own: Digest, theirs: Digest) -> Result<Option<Digest>, HttpError> {
-    let read = async |digest: &Digest| {
-        let record = target
-            .manifest(digest)?
-            .ok_or_else(|| HttpError::unavailable("a signature was just deleted; try again"))?;
-        Ok::<_, HttpError>((manifests::bytes(&node.oci, digest, &record).await?, record.media_type))
+    let grant = |digest| {
+        let handout = target.content(Item::Manifest(digest), Purpose::Copy)?;
+        handout.map(Handout::granted).ok_or_else(|| HttpError::unavailable("a signature was just deleted; try again"))
     };
-    let ((first, media_type), (second, _)) = (read(&own).await?, read(&theirs).await?);
+    let Some(own_grant) = grant(own)? else { return Ok(None) };
+    let Some(their_grant) = grant(theirs)? else { return Ok(None) };
+    let first = content::read(&node.oci, &own_grant).await?;
+    let second = content::read(&node.oci, &their_grant).await?;
+    let media_type = own_grant.media_type().to_owned();
     let memory = node.oci.memory_to_read(first.len() + second.len()).await?;
     let (result, _memory) = blocking_http(move || Ok::<_, HttpError>((merged(&first, &second), memory))).await?;
     Ok(match result {

@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::plan::{PromotionPlan, PromotionRoute};
 use crate::http::error::HttpError;
 use crate::node::Node;
+use crate::oci::content;
 use crate::oci::manifests::{self, Origin};
 
 /// How many blobs are added at a time.
@@ -28,7 +29,7 @@ pub(super) async fn copy(node: &Node, plan: &PromotionPlan) -> Result<(), HttpEr
     for (digest, record) in &plan.manifests {
         // An image without a tag may be about to be collected. Storing it again prevents that.
         if plan.parts.contains(digest) || target.manifest(digest)?.is_none() {
-            let bytes = manifests::bytes(&node.oci, digest, record).await?;
+            let bytes = content::read(&node.oci, &plan.grant(*digest)?).await?;
             node.blobs.make_room(target.name(), digest, record.size).await?;
             let media_type = Some(record.media_type.clone());
             manifests::store(&node.oci, target.name(), None, *digest, media_type, bytes, Origin::Registry).await?;

@@ -18,7 +18,6 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::documents::refused;
-use crate::audit::abbreviated;
 use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
@@ -131,10 +130,12 @@ pub(super) async fn promote(
         plan.check_admitted(&node, &request, &admitted_in, &mut warnings).await?;
         plans.push(plan);
     }
-    // A search of the audit log for the digest of a bad image must find where it went.
-    let manifests = plans.iter().map(|plan| abbreviated(&plan.digest.to_string()).to_owned()).collect();
     let also = plans.iter().flat_map(|plan| [plan.route.to_string(), plan.route.source.name.to_string()]).collect();
-    request.extensions_mut().insert(HandlerNotes { also, manifests, ..HandlerNotes::default() });
+    request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
+    // A search of the audit log for the digest of a bad image must find where it went, however many parts the others have.
+    for plan in &plans {
+        plan.grant(plan.digest)?;
+    }
     for plan in &plans {
         copy::copy(&node, plan).await?;
     }

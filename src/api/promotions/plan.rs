@@ -14,14 +14,18 @@ use crate::api::image_names::{NamedImage, denied};
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::header;
-use crate::http::view::{Repository, View};
-use crate::image::{Gap, ImageGraph, Pointer};
+use crate::http::view::{Grant, Handout, Item, Purpose, Repository, View};
+use crate::image::{Gap, ImageGraph, Manifest, Pointer, may_configure_container};
 use crate::node::Node;
+use crate::oci::content;
 use crate::oci::extract::Reference;
 use crate::values::name;
 
 /// The most manifests of an image with its attachments.
 const MANIFESTS_MAX: usize = ImageGraph::REFERRERS_MAX;
+
+/// The largest configuration of an attachment that is read, in bytes.
+const CONFIG_MAX: u64 = 1 << 20;
 
 /// Where an image comes from, and where it goes. The client may do that.
 pub(super) struct PromotionRoute {
@@ -97,6 +101,7 @@ impl PromotionPlan {
         let mut plan = Self { route, digest, parts: found.parts, manifests: Vec::new(), is_partial: false };
         plan.check_not_blocked(node)?;
         let (mut usable, mut left_out) = (HashSet::new(), 0);
+        let mut images = Vec::new();
         for (part, record) in found.manifests {
             let lack = match &record {
                 _ if node.oci.is_blocked(&part)? => Some("it is blocked".to_owned()),
@@ -106,6 +111,9 @@ impl PromotionPlan {
             match (lack, record) {
                 (Some(lack), _) if plan.parts.contains(&part) => {
                     return Err(HttpError::conflict(format!("{name} is incomplete: {lack}. Push all of it first")));
+                }
+                (None, Some(_)) if !plan.parts.contains(&part) && plan.is_runnable(node, part).await? => {
+                    images.push(part)
                 }
                 (None, Some(record)) => {
                     usable.insert(part);
@@ -118,6 +126,14 @@ impl PromotionPlan {
             plan.is_partial = true;
             warnings
                 .push(format!("{left_out} of the attachments of {name} are incomplete or blocked, and were left out"));
+        }
+        if let Some(first) = images.first() {
+            plan.is_partial = true;
+            warnings.push(format!(
+                "{} of the attachments of {name} are images that can be run, such as {first}, and were left out: promote them \
+                 by their digests if you need them",
+                images.len()
+            ));
         }
         if found.depends_on_index {
             warnings.push(format!(
@@ -154,6 +170,42 @@ impl PromotionPlan {
         Ok(None)
     }
 
+    /// Whether an attachment is an image of its own. Anybody who may push to the source can attach one, and policies that trust
+    /// the target would admit it.
+    async fn is_runnable(&self, node: &Node, attachment: Digest) -> Result<bool, HttpError> {
+        let source = &self.route.source.repository;
+        let grant = |item| {
+            let handout = source.content(item, Purpose::Describe)?;
+            handout
+                .and_then(Handout::granted)
+                .ok_or_else(|| HttpError::unavailable("an attachment has just changed; try again"))
+        };
+        let bytes = content::read(&node.oci, &grant(Item::Manifest(attachment))?).await?;
+        let memory = node.oci.memory_to_read(bytes.len()).await?;
+        let config = blocking_http(move || {
+            let _memory = memory;
+            let manifest = Manifest::read(&bytes);
+            Ok::<_, HttpError>(if manifest.has_file_system_layer() { manifest.config } else { None })
+        });
+        let Some(config) = config.await? else { return Ok(false) };
+        let config = grant(Item::Blob(config.digest))?;
+        if config.size() > CONFIG_MAX {
+            return Ok(true);
+        }
+        let bytes = content::read(&node.oci, &config).await?;
+        blocking_http(move || Ok::<_, HttpError>(may_configure_container(&bytes))).await
+    }
+
+    /// The permission to copy one of its manifests.
+    pub(super) fn grant(&self, digest: Digest) -> Result<Grant, HttpError> {
+        let source = &self.route.source;
+        match source.repository.content(Item::KeptManifest(digest), Purpose::Copy)? {
+            Some(Handout::Granted(grant)) => Ok(grant),
+            Some(Handout::Blocked) => Err(forbidden(format!("{}: {digest} has just been blocked", source.name))),
+            None => Err(HttpError::manifest_unknown(digest)),
+        }
+    }
+
     pub(super) fn check_not_blocked(&self, node: &Node) -> Result<(), HttpError> {
         for part in &self.parts {
             if let Some(refusal) = node.oci.block_refusal(part)? {
@@ -174,8 +226,10 @@ impl PromotionPlan {
         let PromotionRoute { source, target, tag } = &self.route;
         for namespace in namespaces {
             if self.is_partial {
-                let message =
-                    format!("some attachments of {} are incomplete, so it cannot be checked: delete them", source.name);
+                let message = format!(
+                    "some attachments of {} would be left out, so it cannot be checked: delete them",
+                    source.name
+                );
                 return Err(HttpError::conflict(message));
             }
             let (source, target, tag) = (source.repository.name().clone(), target.name().clone(), tag.clone());

@@ -31,13 +31,10 @@ use crate::cli::output::{Format, complain, counted, say};
 use crate::documents::block::Block;
 use crate::documents::revocations::NO_REVOCATIONS;
 use crate::timestamp::{now, rfc3339};
-use images::{Contents, Listing, ManifestTarget};
+use images::{ALL, Contents, Listing, ManifestTarget};
 
 /// The exit status if the registry has lost a part of its images. The Helm chart does not repeat such an export.
 const EXIT_INCOMPLETE: u8 = 3;
-
-/// The glob for all repositories.
-const ALL: &str = "**";
 
 /// How often an export starts again because images were deleted in the meantime.
 const ATTEMPTS: usize = 5;

@@ -4,24 +4,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 
-use crate::api::images::Images;
+use crate::api::images::{Images, ListedContent};
 use crate::cli::api::{self, Failure, Node};
 
 /// How long a manifest may be missing until it counts as lost: its node may only be restarting.
 pub(super) const AWAY_MAX: Duration = Duration::from_secs(30);
 
-/// Gets all pages of the images at a revision, or at the current one; with `only_tags`, without the manifests. Waits once
-/// for nodes that may only be restarting.
+/// Gets all pages of the images at a revision, or at the current one. Waits once for nodes that may only be restarting.
 pub(super) async fn list_images(
     node: &Node,
     revision: Option<u64>,
     repository: &str,
-    only_tags: bool,
+    listed: ListedContent,
     mut each: impl AsyncFnMut(Images) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let revision = revision.map_or_else(String::new, |revision| format!("&revision={revision}"));
     let repository = percent_encoding::utf8_percent_encode(repository, percent_encoding::NON_ALPHANUMERIC);
-    let what = if only_tags { "&manifests=false" } else { "" };
+    let what = listed.parameter();
     let mut next = Some(format!("/api/v1/images?repository={repository}{revision}{what}"));
     let mut missing_since = None;
     while let Some(path) = next {

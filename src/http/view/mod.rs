@@ -1,6 +1,8 @@
 //! The state as one client may see it. Handlers and pages have no other way to read repositories, so they cannot forget
-//! to check a permission (invariant I35).
+//! to check a permission (invariant I35), a block or a deletion (invariant I42).
 
+mod content;
+mod history;
 mod repository;
 
 use std::collections::BTreeMap;
@@ -17,11 +19,13 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::error::{Code, HttpError};
 use super::guard::Guard;
+use super::record::ContentNotes;
 use super::request::client;
 use crate::access::Client;
 use crate::documents::access::{AccessRules, Permission};
 use crate::documents::in_force::InForce;
 use crate::documents::retention::RetentionRules;
+pub(crate) use content::{Grant, Handout, Item, Purpose};
 pub(crate) use repository::Repository;
 
 /// How many repositories are read at a time, once some have been left out.
@@ -33,6 +37,7 @@ pub(crate) struct View {
     client: Arc<Client>,
     registry: Registry,
     documents: InForce,
+    notes: ContentNotes,
 }
 
 /// A batch of changes, without those that the client may not see.
@@ -52,7 +57,13 @@ impl View {
     pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         let guard = guard(request)?;
         let registry = guard.consensus().registry().clone();
-        Ok(Self { client: client(request)?, registry, documents: guard.access().documents().clone() })
+        let documents = guard.access().documents().clone();
+        Ok(Self { client: client(request)?, registry, documents, notes: ContentNotes::of(request) })
+    }
+
+    /// A repository that the caller has checked the permission for.
+    fn open(&self, name: RepositoryName) -> Repository {
+        Repository::new(self.registry.clone(), name, self.client.clone(), self.notes.clone())
     }
 
     /// Whether a manifest is blocked, and this client may not examine it. That needs the permission `audit`.
@@ -97,7 +108,7 @@ impl View {
 
     /// A repository, whether it exists or not; `None` if the client may not pull from it.
     pub(crate) fn repository(&self, name: RepositoryName) -> Option<Repository> {
-        self.sees(&name).then(|| Repository::new(self.registry.clone(), name))
+        self.sees(&name).then(|| self.open(name))
     }
 
     /// The whole state.
@@ -127,6 +138,24 @@ impl View {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 
+    /// One of the repositories that a follower reads; `None` if it is not among them.
+    ///
+    /// # Errors
+    /// 403 unless the client may follow them.
+    pub(crate) fn followed_repository(
+        &self,
+        scope: &FollowScope,
+        name: RepositoryName,
+    ) -> Result<Option<Repository>, HttpError> {
+        self.followed(scope)?;
+        if !scope.covers(name.as_str()) {
+            return Ok(None);
+        }
+        let mut repository = self.open(name);
+        repository.is_followed = true;
+        Ok(Some(repository))
+    }
+
     /// The first repository after `after` that is wanted.
     ///
     /// # Errors
@@ -137,7 +166,7 @@ impl View {
         is_wanted: impl Fn(&RepositoryName) -> bool,
     ) -> Result<Option<Repository>, StorageError> {
         let mut found = self.names(after.map(RepositoryName::as_str), 1, |name| is_wanted(name) && self.sees(name))?;
-        Ok(found.pop().map(|name| Repository::new(self.registry.clone(), name)))
+        Ok(found.pop().map(|name| self.open(name)))
     }
 
     /// Up to `limit` names of repositories after `after`. An access token for the catalog names no repository, so only the

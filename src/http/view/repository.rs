@@ -3,17 +3,21 @@
 
 use std::fmt;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use flotilla_raft::{
-    FormerManifest, LinkRecord, ManifestRecord, Referrer, Registry, RepositoryDeletion, RepositoryName, Tag, TagRecord,
-    TagVersion, WholeState as _,
+    LinkRecord, ManifestRecord, Referrer, Registry, RepositoryDeletion, RepositoryName, Tag, TagRecord, WholeState as _,
 };
 use flotilla_storage::{Digest, StorageError};
 
+use crate::access::Client;
+use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::checked_repository;
+use crate::http::record::ContentNotes;
+use crate::http::request::client;
 use crate::image::{ImageGraph, Pointer, ShortDigest};
 
 /// The most manifests that are read for a short digest.
@@ -24,13 +28,17 @@ type Read<T> = Result<T, StorageError>;
 /// A repository for which the client's permission has been checked. It need not exist.
 #[derive(Clone)]
 pub(crate) struct Repository {
-    registry: Registry,
+    pub(super) registry: Registry,
     name: RepositoryName,
+    client: Arc<Client>,
+    pub(super) notes: ContentNotes,
+    /// Whether the client reads it as a follower.
+    pub(super) is_followed: bool,
 }
 
 impl Repository {
-    pub(super) fn new(registry: Registry, name: RepositoryName) -> Self {
-        Self { registry, name }
+    pub(super) fn new(registry: Registry, name: RepositoryName, client: Arc<Client>, notes: ContentNotes) -> Self {
+        Self { registry, name, client, notes, is_followed: false }
     }
 
     /// The repository in the path of a request, exactly as the guard has checked it.
@@ -39,7 +47,18 @@ impl Repository {
     /// 500 if the route has none, or needs no permission.
     pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         let name = checked_repository(request).ok_or_else(HttpError::internal)?;
-        Ok(Self::new(super::guard(request)?.consensus().registry().clone(), name))
+        let registry = super::guard(request)?.consensus().registry().clone();
+        Ok(Self::new(registry, name, client(request)?, ContentNotes::of(request)))
+    }
+
+    /// Whether the client may read blocked manifests.
+    pub(super) fn may_examine(&self) -> bool {
+        self.is_followed || self.client.may(Permission::Audit, None)
+    }
+
+    /// Whether the client may know what was deleted with the whole repository.
+    pub(super) fn may_know_deleted(&self) -> bool {
+        self.client.may(Permission::Audit, None) || self.client.may(Permission::Manage, Some(&self.name))
     }
 
     /// Its name.
@@ -96,19 +115,14 @@ impl Repository {
         self.registry.deletion(&self.name)
     }
 
-    /// A deleted manifest that is kept for history, unless the whole repository was deleted since.
-    pub(crate) fn former_manifest(&self, digest: &Digest) -> Read<Option<FormerManifest>> {
-        self.registry.readable_former(&self.name, digest)
-    }
-
     /// A blob by its digest.
     pub(crate) fn link(&self, digest: &Digest) -> Read<Option<LinkRecord>> {
         self.registry.link(&self.name, digest)
     }
 
     /// The bytes of a small manifest or blob, if this repository holds it. A manifest may name content that only other
-    /// repositories have.
-    pub(crate) fn body(&self, digest: &Digest) -> Read<Option<Bytes>> {
+    /// repositories have. This ignores blocks, so only sizes and platforms may be taken from it: see [`Repository::content`].
+    pub(crate) fn body_for_summary(&self, digest: &Digest) -> Read<Option<Bytes>> {
         if self.manifest(digest)?.is_none() && self.link(digest)?.is_none() {
             return Ok(None);
         }
@@ -138,31 +152,6 @@ impl Repository {
     /// Up to `limit` tags of a manifest after `after`.
     pub(crate) fn tags_of(&self, digest: &Digest, after: Option<&Tag>, limit: usize) -> Read<Vec<Tag>> {
         self.registry.tags_of(&self.name, digest, after, limit)
-    }
-
-    /// The version of a tag at a revision, with the revision at which it began.
-    pub(crate) fn tag_at(&self, tag: &Tag, revision: u64) -> Read<Option<(u64, TagVersion)>> {
-        self.registry.tag_at(&self.name, tag, revision)
-    }
-
-    /// Up to `limit` versions of a tag from before a revision, newest first.
-    pub(crate) fn tag_history(&self, tag: &Tag, before: Option<u64>, limit: usize) -> Read<Vec<(u64, TagVersion)>> {
-        self.registry.tag_history(&self.name, tag, before, limit)
-    }
-
-    /// The next `limit` tags after `after`, with what they pointed at when a revision was current.
-    pub(crate) fn tags_at(&self, revision: u64, after: Option<&Tag>, limit: usize) -> Read<Vec<(Tag, Option<Digest>)>> {
-        self.registry.tags_at(&self.name, revision, after, limit)
-    }
-
-    /// The next `limit` manifests after `after`; `None` for those that did not exist at a revision.
-    pub(crate) fn manifests_at(
-        &self,
-        revision: u64,
-        after: Option<&Digest>,
-        limit: usize,
-    ) -> Read<Vec<(Digest, Option<ManifestRecord>)>> {
-        self.registry.manifests_at(&self.name, revision, after, limit)
     }
 
     /// Calls `each` for the manifests after `after` that refer to `subject`, until it breaks.

@@ -23,6 +23,7 @@ use crate::blobs::{BlobError, Blobs};
 use crate::http::checked;
 use crate::http::error::HttpError;
 use crate::http::request;
+use crate::http::view::Grant;
 
 /// The most memory for cached bodies, in bytes.
 const HOT_BYTES: u64 = 32 * 1024 * 1024;
@@ -81,7 +82,17 @@ pub(super) struct Content<'a> {
     pub(super) hot: bool,
 }
 
-impl Content<'_> {
+impl<'a> Content<'a> {
+    fn of(grant: &'a Grant) -> Self {
+        Self {
+            digest: grant.digest(),
+            size: grant.size(),
+            inline: grant.is_inline(),
+            media_type: grant.media_type(),
+            hot: grant.is_manifest(),
+        }
+    }
+
     async fn load(&self, oci: &Oci) -> Result<ContentSource, HttpError> {
         if let Some(body) = oci.hot.get(&self.digest) {
             return Ok(ContentSource::Memory(body));
@@ -171,16 +182,25 @@ fn wanted(request: &HttpRequest, content: &Content<'_>) -> RequestedRanges {
     ranges::parse(range, content.size)
 }
 
+/// All bytes of a manifest or a small blob.
+///
+/// # Errors
+/// 503 if no node that has them can be reached.
+pub(crate) async fn read(oci: &Oci, grant: &Grant) -> Result<Bytes, HttpError> {
+    Content::of(grant).read(oci).await
+}
+
 /// Sends the content, or the ranges of it that the client requests. `answer` has the other headers.
 ///
 /// # Errors
 /// 416 if none of the ranges exist, or the content cannot be read.
-pub(super) async fn send(
+pub(crate) async fn send(
     oci: &Oci,
     request: &HttpRequest,
     mut answer: HttpResponseBuilder,
-    content: Content<'_>,
+    grant: &Grant,
 ) -> Result<HttpResponse, HttpError> {
+    let content = Content::of(grant);
     let size = content.size;
     answer
         .insert_header((DOCKER_CONTENT_DIGEST, checked(content.digest)))

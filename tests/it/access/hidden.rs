@@ -137,18 +137,18 @@ async fn fill(cluster: &Cluster, images: &Images, has_hidden: bool) -> Result<(C
 }
 
 /// A method and a path with placeholders.
-struct Route {
+pub(super) struct Route {
     method: Method,
-    path: String,
-    queries: BTreeSet<String>,
+    pub(super) path: String,
+    pub(super) queries: BTreeSet<String>,
     headers: Vec<String>,
     bodies: Vec<Bytes>,
 }
 
 #[derive(Clone, Debug)]
-struct Request {
+pub(super) struct Request {
     method: Method,
-    path: String,
+    pub(super) path: String,
     header: Option<(String, String)>,
     body: Bytes,
 }
@@ -233,22 +233,29 @@ fn routes(images: &Images) -> Result<Vec<Route>> {
     Ok(routes)
 }
 
+/// All routes, with the method `GET`.
+pub(super) fn reading_routes() -> Result<Vec<Route>> {
+    Ok(routes(&Images::new())?.into_iter().filter(|route| route.method == Method::GET).collect())
+}
+
 impl Route {
+    /// Its path in a repository, with `value` in all other placeholders.
+    pub(super) fn path_with(&self, repository: &str, value: &str) -> String {
+        let segments = self.path.split('/').map(|segment| match segment {
+            "{repository}" => repository,
+            other if other.starts_with('{') => value,
+            other => other,
+        });
+        segments.collect::<Vec<_>>().join("/")
+    }
+
     /// Its paths, in a hidden and in a visible repository.
     fn paths(&self, images: &Images) -> BTreeSet<String> {
         let values: Vec<_> = images.digests().into_iter().chain(["covert-tag".into(), "v1".into()]).collect();
-        let filled = |repository: &str, value: &str| {
-            let segments = self.path.split('/').map(|segment| match segment {
-                "{repository}" => repository,
-                other if other.starts_with('{') => value,
-                other => other,
-            });
-            segments.collect::<Vec<_>>().join("/")
-        };
-        [HIDDEN, VISIBLE].iter().flat_map(|name| values.iter().map(|value| filled(name, value))).collect()
+        [HIDDEN, VISIBLE].iter().flat_map(|name| values.iter().map(|value| self.path_with(name, value))).collect()
     }
 
-    fn request(&self, path: &str, query: &[(&str, &str)]) -> Request {
+    pub(super) fn request(&self, path: &str, query: &[(&str, &str)]) -> Request {
         // Only the first value of a parameter counts. Without one, a stream of changes would not end.
         let query =
             form_urlencoded::Serializer::new(String::new()).extend_pairs(query).append_pair("wait", "0").finish();

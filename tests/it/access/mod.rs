@@ -7,6 +7,7 @@ mod records;
 mod self_service;
 mod sign_on;
 mod visitor;
+mod withheld;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,11 +1,12 @@
 //! `flotilla promote`. The test of an image's life combines it with the other features.
 
 use anyhow::{Result, ensure};
-use chaos_tests::client::Method;
+use chaos_tests::client::{Method, Way};
 use chaos_tests::cluster::Options;
+use chaos_tests::image::{Image, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::reports::{SCAN, Subject, scan};
 use chaos_tests::signing::Key;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{push_both, push_for, refuses, says};
 use crate::access::on_protected;
@@ -49,7 +50,7 @@ fn the_tags_of_several_images_move_at_one_revision_or_not_at_all() -> Result<()>
         let (api, other) = (client.manifest("prod/api", "v1").await?, client.manifest("prod/web", "v1").await?);
         ensure!(api.header("flotilla-revision").is_some_and(|it| Some(it) == other.header("flotilla-revision")));
         says(cluster, "inspect prod/api:v1", &["[verified] by release", "no findings for linux/arm64"]).await?;
-        let layer = chaos_tests::image::sha256(&web.blobs[1]);
+        let layer = sha256(&web.blobs[1]);
         let copies = cluster.nodes().iter().filter(|node| node.blob_file(&layer).exists()).count();
         ensure!(copies >= 2, "the promotion was acknowledged with {copies} copies");
         has_file(cluster.node(2), &layer).await?;
@@ -117,5 +118,40 @@ fn a_promotion_needs_pull_at_the_source_and_push_at_the_target() -> Result<()> {
         )
         .await
         .map(drop)
+    })
+}
+
+#[test]
+fn a_promotion_carries_no_second_image_and_merges_no_blocked_one() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let release = push_for(&client, "staging/api", "v1", "amd64").await?;
+        let attach = async |image: Image| {
+            for blob in &image.blobs {
+                client.push_blob("staging/api", blob, Way::Put).await?;
+            }
+            let mut manifest: Value = serde_json::from_slice(&image.manifest)?;
+            manifest["subject"] = descriptor(OCI_MANIFEST, &release.manifest);
+            let digest = sha256(manifest.to_string().as_bytes());
+            client
+                .put_manifest("staging/api", &digest, OCI_MANIFEST, manifest.to_string().into())
+                .await?
+                .expect(&[201])?;
+            anyhow::Ok(digest)
+        };
+        let runnable = attach(Image::of_layers(vec!["a file system".into()])).await?;
+        // ORAS attaches a file as a layer, but with an empty configuration.
+        let file = attach(Image::of("{}".into(), vec!["notes".into()])).await?;
+        Key::new()?.sign(&client, "staging/api", &release.digest).await?;
+        let signatures = format!("{}.sig", release.digest.replace(':', "-"));
+        let blocked = Image::random(&mut rand::rng(), &[100]);
+        client.push("prod/api", &signatures, &blocked, Way::Put).await?;
+        says(cluster, &format!("block {} --reason leak --yes", blocked.digest), &[]).await?;
+
+        says(cluster, "promote staging/api:v1 prod/api", &["images that can be run", &runnable, "is blocked"]).await?;
+        client.manifest("prod/api", &runnable).await?.expect(&[404])?;
+        client.manifest("prod/api", &file).await?.expect(&[200])?;
+        client.manifest("prod/api", &signatures).await?.expect(&[403])?;
+        Ok(())
     })
 }

@@ -10,13 +10,16 @@ use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 
-use crate::api::images::{ImageManifest, TagOfImage};
+use crate::api::images::{ImageManifest, ListedContent, TagOfImage};
 use crate::cli::api::{Failure, Node};
 use crate::cli::archive::inventory::{ImageKey, Parts};
 use crate::cli::archive::layout::{ABSENT, Descriptor, FETCHED, PUSHED, REFERENCE, UNKNOWN};
 use crate::cli::archive::listing::list_images;
 use crate::cli::archive::store::Archive;
 use crate::cli::output::complain;
+
+/// The glob for all repositories.
+pub(super) const ALL: &str = "**";
 
 /// How many manifests are written at a time. They are small, so most of the time is spent waiting for the disk.
 const MANIFESTS: usize = 32;
@@ -63,7 +66,9 @@ impl Listing {
         target: Option<&ManifestTarget<'_>>,
     ) -> anyhow::Result<Self> {
         let (mut listing, mut tags) = (Self::default(), Vec::new());
-        list_images(node, revision, repositories, false, async |page| {
+        // People examine a blocked image by exporting its repository. A full backup must not bring deleted images back.
+        let listed = if repositories == ALL { ListedContent::Images } else { ListedContent::ImagesAndEvidence };
+        list_images(node, revision, repositories, listed, async |page| {
             listing.revision = page.revision;
             tags.extend(page.tags);
             listing.blocks.extend(page.blocks);

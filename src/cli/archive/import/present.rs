@@ -12,6 +12,7 @@ use reqwest::Method;
 
 use super::options::Import;
 use super::provider::Provider;
+use crate::api::images::ListedContent;
 use crate::api::images::{ImageManifest, SizedBlob};
 use crate::api::status::ClusterStatus;
 use crate::cli::api;
@@ -53,7 +54,7 @@ impl Import {
         self.node.open(Method::GET, "/startupz", |request| request.timeout(api::PATIENCE)).await?;
         let (mut registry, mut indexes) = (Present::default(), HashMap::new());
         let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
-        list_images(&self.node, None, pattern, false, async |page| {
+        list_images(&self.node, None, pattern, ListedContent::Images, async |page| {
             registry.tags.extend(page.tags.into_iter().map(|tag| (tag.repository, tag.tag)));
             for ImageManifest { repository, digest, media_type, content, blobs, fetched, .. } in page.manifests {
                 let key = (repository, digest);

@@ -13,6 +13,7 @@ use reqwest::Method;
 
 use super::options::Import;
 use super::provider::Provider;
+use crate::api::images::ListedContent;
 use crate::api::images::TagOfImage;
 use crate::api::tags::TagHistory;
 use crate::api::transaction::{Change, Transaction};
@@ -156,7 +157,7 @@ impl Import {
     async fn present_tags(&self) -> anyhow::Result<HashMap<RepositoryName, HashMap<Tag, PresentTag>>> {
         let mut present = HashMap::<_, HashMap<_, _>>::new();
         let pattern = self.into.as_ref().map_or(self.repository.as_str(), RepositoryName::as_str);
-        list_images(&self.node, None, pattern, true, async |page| {
+        list_images(&self.node, None, pattern, ListedContent::Tags, async |page| {
             for TagOfImage { repository, tag, digest, revision, pushed } in page.tags {
                 let pushed = pushed.and_then(|time| humantime::parse_rfc3339(&time).ok());
                 present.entry(repository).or_default().insert(tag, PresentTag { digest, revision, pushed });

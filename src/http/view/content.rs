@@ -1,0 +1,145 @@
+//! The one way in which handlers and pages get manifests and blobs (invariant I42). It applies blocks and deletions, and tells the
+//! audit log what the client gets.
+
+use flotilla_raft::ManifestRecord;
+use flotilla_storage::{Digest, StorageError};
+
+use super::repository::Repository;
+
+/// The content that a handler asks for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Item {
+    /// A manifest that the repository holds.
+    Manifest(Digest),
+    /// A manifest that the repository holds, or has deleted and keeps for history.
+    KeptManifest(Digest),
+    /// A blob. Blobs are never blocked, because other images share them.
+    Blob(Digest),
+}
+
+/// What a handler does with content. That decides who gets a blocked manifest, and what the audit log notes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It answers a pull. Nobody gets a blocked manifest. The audit log takes the digest from the response.
+    Pull,
+    /// It copies the content to another repository, or into a new manifest. Nobody gets a blocked manifest.
+    Copy,
+    /// It sends the content outside of a pull. Auditors and followers get a blocked manifest.
+    Download,
+    /// It describes or checks the content. Auditors get a blocked manifest, and only that is noted: open pages update themselves,
+    /// and would fill the audit log.
+    Describe,
+}
+
+/// The answer to a request for content that exists.
+#[derive(Debug)]
+pub(crate) enum Handout {
+    /// The client may have it.
+    Granted(Grant),
+    /// It is a blocked manifest.
+    Blocked,
+}
+
+/// The permission to read the bytes of a manifest or a blob, with `oci::content`. Only [`Repository::content`] makes one.
+#[derive(Debug)]
+pub(crate) struct Grant {
+    digest: Digest,
+    size: u64,
+    is_inline: bool,
+    revision: u64,
+    /// `None` for a blob.
+    manifest_type: Option<String>,
+}
+
+impl Repository {
+    /// Hands out a manifest or a blob; `None` if the repository does not have it, or only had it before it was deleted as a whole.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn content(&self, item: Item, purpose: Purpose) -> Result<Option<Handout>, StorageError> {
+        let Some(grant) = self.find(item)? else { return Ok(None) };
+        let is_blocked = grant.is_manifest() && self.registry.blocked_by(&grant.digest)?.is_some();
+        let is_evidence = matches!(purpose, Purpose::Download | Purpose::Describe);
+        if is_blocked && !(is_evidence && self.may_examine()) {
+            return Ok(Some(Handout::Blocked));
+        }
+        let is_noted = match purpose {
+            Purpose::Pull => false,
+            Purpose::Copy | Purpose::Download => true,
+            Purpose::Describe => is_blocked,
+        };
+        if is_noted && grant.is_manifest() {
+            self.notes.add_manifest(grant.digest);
+        } else if is_noted {
+            self.notes.set_blob(grant.digest);
+        }
+        Ok(Some(Handout::Granted(grant)))
+    }
+
+    fn find(&self, item: Item) -> Result<Option<Grant>, StorageError> {
+        match item {
+            Item::Manifest(digest) => Ok(self.manifest(&digest)?.map(|record| Grant::of_manifest(digest, record))),
+            Item::KeptManifest(digest) => {
+                let record = match self.manifest(&digest)? {
+                    Some(record) => Some(record),
+                    None => self.former_manifest(&digest)?.map(|former| former.record),
+                };
+                Ok(record.map(|record| Grant::of_manifest(digest, record)))
+            }
+            Item::Blob(digest) => Ok(self.link(&digest)?.map(|link| Grant {
+                digest,
+                size: link.size,
+                is_inline: link.inline,
+                revision: link.revision,
+                manifest_type: None,
+            })),
+        }
+    }
+}
+
+impl Handout {
+    /// The grant; `None` if the content is blocked.
+    pub(crate) fn granted(self) -> Option<Grant> {
+        match self {
+            Self::Granted(grant) => Some(grant),
+            Self::Blocked => None,
+        }
+    }
+}
+
+impl Grant {
+    fn of_manifest(digest: Digest, record: ManifestRecord) -> Self {
+        let ManifestRecord { size, inline, revision, media_type, .. } = record;
+        Self { digest, size, is_inline: inline, revision, manifest_type: Some(media_type) }
+    }
+
+    /// The digest of the content.
+    pub(crate) fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    /// The size of the content, in bytes.
+    pub(crate) fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Whether the bytes are stored in the state, and not in a file.
+    pub(crate) fn is_inline(&self) -> bool {
+        self.is_inline
+    }
+
+    /// The revision at which the repository got the content.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Whether the content is a manifest, and not a blob.
+    pub(crate) fn is_manifest(&self) -> bool {
+        self.manifest_type.is_some()
+    }
+
+    /// The media type with which the content is sent.
+    pub(crate) fn media_type(&self) -> &str {
+        self.manifest_type.as_deref().unwrap_or("application/octet-stream")
+    }
+}

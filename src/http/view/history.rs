@@ -1,0 +1,102 @@
+//! The past of a repository, without what was deleted with the whole repository (invariant I42). Its name may be in use again, by
+//! people who have nothing to do with the earlier images.
+
+use flotilla_raft::{FormerManifest, ManifestRecord, Tag, TagVersion};
+use flotilla_storage::{Digest, StorageError};
+
+use super::repository::Repository;
+
+type Read<T> = Result<T, StorageError>;
+
+impl Repository {
+    /// Up to `limit` versions of a tag from before a revision, newest first. Those of a deleted repository are only for clients
+    /// that may restore it or audit.
+    pub(crate) fn tag_history(&self, tag: &Tag, before: Option<u64>, limit: usize) -> Read<Vec<(u64, TagVersion)>> {
+        let mut versions = self.registry.tag_history(self.name(), tag, before, limit)?;
+        let hidden_until = self.history_hidden_until()?;
+        if hidden_until > 0 {
+            let current = self.current_version(tag)?;
+            versions.retain(|(began, _)| *began > hidden_until || Some(*began) == current);
+        }
+        Ok(versions)
+    }
+
+    /// The version of a tag at a revision, with the revision at which it began. `None` if the repository was deleted since.
+    pub(crate) fn tag_at(&self, tag: &Tag, revision: u64) -> Read<Option<(u64, TagVersion)>> {
+        let Some((began, version)) = self.registry.tag_at(self.name(), tag, revision)? else { return Ok(None) };
+        if revision < self.deleted_until()? && self.current_version(tag)? != Some(began) {
+            return Ok(None);
+        }
+        Ok(Some((began, version)))
+    }
+
+    /// The next `limit` tags after `after` that have a [history](Self::tag_history), with what they pointed at
+    /// [at a revision](Self::tag_at).
+    pub(crate) fn tags_at(&self, revision: u64, after: Option<&Tag>, limit: usize) -> Read<Vec<(Tag, Option<Digest>)>> {
+        let mut page = self.registry.tags_at(self.name(), revision, after, limit)?;
+        // Read afterwards, so that a deletion in between is noticed.
+        if self.deleted_until()? == 0 {
+            return Ok(page);
+        }
+        let mut visible = Vec::new();
+        while let Some((last, _)) = page.last().cloned() {
+            for (tag, _) in page {
+                if self.tag_history(&tag, None, 1)?.is_empty() {
+                    continue;
+                }
+                let digest = self.tag_at(&tag, revision)?.and_then(|(_, version)| version.digest);
+                visible.push((tag, digest));
+                if visible.len() == limit {
+                    return Ok(visible);
+                }
+            }
+            page = self.registry.tags_at(self.name(), revision, Some(&last), limit)?;
+        }
+        Ok(visible)
+    }
+
+    /// The next `limit` manifests after `after`; `None` for those that did not exist at a revision, or were deleted with the
+    /// repository.
+    pub(crate) fn manifests_at(
+        &self,
+        revision: u64,
+        after: Option<&Digest>,
+        limit: usize,
+    ) -> Read<Vec<(Digest, Option<ManifestRecord>)>> {
+        self.registry.manifests_at(self.name(), revision, after, limit)
+    }
+
+    /// A deleted manifest that is kept for history, unless the whole repository was deleted since.
+    pub(crate) fn former_manifest(&self, digest: &Digest) -> Read<Option<FormerManifest>> {
+        self.registry.readable_former(self.name(), digest)
+    }
+
+    /// A manifest that had been deleted by a revision, and that a block keeps as evidence.
+    pub(crate) fn deleted_evidence(&self, digest: &Digest, revision: u64) -> Read<Option<ManifestRecord>> {
+        let Some(former) = self.former_manifest(digest)? else { return Ok(None) };
+        if former.deleted_at <= revision && self.images().with_deleted().has_blocked(*digest)? {
+            return Ok(Some(former.record));
+        }
+        Ok(None)
+    }
+
+    /// The revision up to which this client may not see the history of tags; 0 if it may see all.
+    fn history_hidden_until(&self) -> Read<u64> {
+        if self.may_know_deleted() { Ok(0) } else { self.deleted_until() }
+    }
+
+    /// The revision up to which everything belongs to a deleted repository; 0 if nothing does.
+    fn deleted_until(&self) -> Read<u64> {
+        match self.deletion()? {
+            Some(deletion) => Ok(deletion.ended),
+            // A deletion leaves no record if it erases the repository, or once it is too old to be taken back.
+            None if !self.exists()? && !self.may_know_deleted() => Ok(u64::MAX),
+            None => Ok(0),
+        }
+    }
+
+    /// The revision at which a tag began to point at its manifest. A deletion that was refused halfway leaves such tags.
+    fn current_version(&self, tag: &Tag) -> Read<Option<u64>> {
+        Ok(self.tag(tag)?.map(|record| record.revision))
+    }
+}
