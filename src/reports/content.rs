@@ -17,6 +17,7 @@ pub(crate) struct Report {
     pub(crate) summary: ReportSummary,
     pub(crate) tables: Tables,
     /// What it took to read it.
+    #[cfg_attr(not(any(test, fuzzing)), allow(dead_code, reason = "for tests and the fuzzer"))]
     pub(crate) cost: Cost,
 }
 

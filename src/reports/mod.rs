@@ -22,7 +22,9 @@ mod trivy;
 use std::borrow::Cow;
 
 use crate::signatures::formats::decoded;
-pub(crate) use budget::{Cost, KEPT_PER_BYTE};
+#[cfg(any(test, fuzzing))]
+pub(crate) use budget::Cost;
+pub(crate) use budget::KEPT_PER_BYTE;
 pub(crate) use content::{Build, Report, ReportSummary, SeverityCounts};
 use json::Json;
 pub(crate) use tables::{Question, Severity, Tables};
