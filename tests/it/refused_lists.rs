@@ -56,7 +56,7 @@ async fn retain(cluster: &Cluster, api_server: &Proxy, kubeconfig: &str) -> Resu
     ensure!(tags_of(&client, "app").await? == ["deployed", "new", "unused"]);
 
     api_server.now(|request| started(request, false));
-    until_ok(SOON, "retention runs", async || client.post("/api/v1/retention/run").await?.expect(&[200])).await?;
+    until_ok(SOON, "retention runs", async || Ok(client.post("/api/v1/retention/run").await?.expect(&[200])?)).await?;
     ensure!(tags_of(&client, "app").await? == ["deployed", "new"]);
     let views = Views::of(cluster);
     views.show(cluster, "running_images_unprotected", "may not list controllerrevisions").await?;
