@@ -164,11 +164,15 @@ fn describe(
     Ok(AccountsChange { documents, ..change })
 }
 
-/// Whether a change of an issuer ends the tokens of all its users. They must not return with the former version.
+/// Whether a change of an issuer ends the personal tokens of all its users. They must not return with the former version.
 fn ends_tokens(former: Option<&str>, new: Option<&str>) -> bool {
-    let Some(new) = new else { return true };
-    let (Some(Ok(former)), Ok(new)) = (former.map(Issuer::parse), Issuer::parse(new)) else { return false };
-    former.terms(&[]) != new.terms(&[]) || (former.login.is_some() && new.login.is_none())
+    let Some(Ok(former)) = former.map(Issuer::parse) else { return false };
+    // CI jobs have no personal tokens, and a revocation would refuse those of their own tokens that lack `iat`.
+    if former.login.is_none() {
+        return false;
+    }
+    let Some(Ok(new)) = new.map(Issuer::parse) else { return true };
+    new.login.is_none() || former.terms(&[]) != new.terms(&[])
 }
 
 fn text_in_force(registry: &Registry, name: &DocumentName) -> Result<Option<String>, StorageError> {
@@ -185,6 +189,7 @@ mod tests {
         let ends = |old: &str, new: &str| ends_tokens(Some(former), Some(&former.replace(old, new)));
         assert!(ends_tokens(Some(former), None) && ends("sso.", "other.") && ends(", login: {}", ""));
         assert!(!ends_tokens(None, Some(former)) && !ends("{}", "{token_lifetime: 1d}"));
+        assert!(!ends_tokens(Some(&former.replace(", login: {}", "")), None));
     }
 
     #[test]

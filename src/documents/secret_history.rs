@@ -10,6 +10,7 @@ use flotilla_raft::{DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::account::{is_account, secrets_in};
+use super::issuer::Issuer;
 use super::revocations::Revocations;
 
 /// The secrets that accounts have, and those that they had.
@@ -35,9 +36,14 @@ impl SecretHistory {
             if !matches!(name.kind(), "issuer" | "revocations") {
                 continue;
             }
-            let Some((_, version)) = registry.document_version(&name, None)? else { continue };
+            let Some((revision, version)) = registry.document_version(&name, None)? else { continue };
             match (name.kind(), version.text) {
-                ("issuer", None) => history.records.entry(name.to_string()).or_default().revoked_ms = version.time_ms,
+                ("issuer", None) => {
+                    let former = registry.document_version(&name, Some(revision))?.and_then(|(_, former)| former.text);
+                    if former.is_some_and(|text| Issuer::parse(&text).is_ok_and(|issuer| issuer.login.is_some())) {
+                        history.records.entry(name.to_string()).or_default().revoked_ms = version.time_ms;
+                    }
+                }
                 ("revocations", Some(text)) => revocations = Revocations::parse(&text).unwrap_or_default().records(),
                 _ => {}
             }
@@ -136,7 +142,7 @@ mod tests {
         }
         let declared = format!("['{}', '{}']", secret("gone", "token").named, secret("bob", "shared").named);
         let text =
-            format!("{{kind: revocations, users: [{{name: Ann, time: 1970-01-01T00:00:05Z}}], declared: {declared}}}");
+            format!("{{kind: revocations, users: [{{name: ann, time: 1970-01-01T00:00:05Z}}], declared: {declared}}}");
         history.complete(Revocations::parse(&text).unwrap().records());
 
         let has_ended = |name, hash| history.has_ended(secret(name, hash).named).unwrap();

@@ -155,7 +155,8 @@ fn an_account_only_displaces_its_own_fingerprints() {
     let ended = [("robot/b", many), (UNKNOWN_ACCOUNT, vec![valid])]
         .map(|(account, fingerprints)| (account.to_owned(), EndedRecord { revoked_ms: 0, fingerprints }));
     assert!(is_applied(&mut memory, AccountsChange { ended: ended.into(), ..AccountsChange::default() }));
-    assert_eq!(record(&memory, "robot/b").fingerprints.len(), ENDED_MAX);
+    let kept = memory.rows.keys().filter(|key| key.starts_with(b"msecret-ended/") && key.ends_with(b"robot/b"));
+    assert_eq!(kept.count(), ENDED_MAX);
     assert_eq!(record(&memory, UNKNOWN_ACCOUNT), EndedRecord::default());
     play(&mut memory, SecretTerms::default(), &["!robot/a=x", "robot/b=y"]);
 }
