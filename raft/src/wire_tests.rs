@@ -378,13 +378,23 @@ fn commands_and_rows_for_following_keep_their_form() {
 
 #[test]
 fn commands_and_rows_for_accounts_keep_their_form() {
+    golden("row-held-secrets", Kind::Row, &account_secrets());
+    golden("row-ended", Kind::Row, &ended_record());
+    golden("commands-accounts", Kind::Entry, &account_commands());
+}
+
+fn account_secrets() -> Vec<AccountSecret> {
+    vec![AccountSecret { plain: Fingerprint([1; 8]), named: Fingerprint([2; 8]) }]
+}
+
+fn ended_record() -> EndedRecord {
+    EndedRecord { revoked_ms: 5, fingerprints: vec![Fingerprint([3; 8])] }
+}
+
+pub(crate) fn account_commands() -> Vec<Command> {
     let account: crate::DocumentName = "robot/ci".parse().expect("a name");
-    let secrets = vec![AccountSecret { plain: Fingerprint([1; 8]), named: Fingerprint([2; 8]) }];
-    let record = EndedRecord { revoked_ms: 5, fingerprints: vec![Fingerprint([3; 8])] };
-    golden("row-held-secrets", Kind::Row, &secrets);
-    golden("row-ended", Kind::Row, &record);
-    let held = vec![HeldSecrets { account: account.clone(), secrets }];
-    let ended = EndedRecords::from([("user/alice".to_owned(), record)]);
+    let held = vec![HeldSecrets { account: account.clone(), secrets: account_secrets() }];
+    let ended = EndedRecords::from([("user/alice".to_owned(), ended_record())]);
     let documents = DocumentBatch {
         changes: vec![DocumentChange { name: account, text: Some("text".into()) }],
         condition: Some(DocumentCondition::At(3)),
@@ -404,7 +414,7 @@ fn commands_and_rows_for_accounts_keep_their_form() {
             ended: ended.clone(),
         })));
     }
-    golden("commands-accounts", Kind::Entry, &commands);
+    commands
 }
 
 fn cursor() -> crate::Cursor {

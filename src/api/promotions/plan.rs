@@ -70,8 +70,8 @@ pub(super) struct PromotionPlan {
     pub(super) parts: HashSet<Digest>,
     /// Those and the attachments, each before the indexes that list it, and otherwise in the order of their pushes.
     pub(super) manifests: Vec<(Digest, ManifestRecord)>,
-    /// Whether some attachments are not among them.
-    is_partial: bool,
+    /// Which attachments are not among them, and why.
+    omissions: Vec<String>,
 }
 
 impl PromotionPlan {
@@ -98,7 +98,7 @@ impl PromotionPlan {
             return Err(Refusal::TagImmutable { repository, tag, rule }.into());
         }
         let found = blocking_http(move || SourceManifests::of(&source, digest)).await?;
-        let mut plan = Self { route, digest, parts: found.parts, manifests: Vec::new(), is_partial: false };
+        let mut plan = Self { route, digest, parts: found.parts, manifests: Vec::new(), omissions: Vec::new() };
         plan.check_not_blocked(node)?;
         let (mut usable, mut left_out) = (HashSet::new(), 0);
         let mut images = Vec::new();
@@ -123,18 +123,14 @@ impl PromotionPlan {
             }
         }
         if left_out > 0 {
-            plan.is_partial = true;
-            warnings
-                .push(format!("{left_out} of the attachments of {name} are incomplete or blocked, and were left out"));
+            plan.omissions.push(format!("{left_out} of the attachments of {name} are incomplete or blocked"));
         }
         if let Some(first) = images.first() {
-            plan.is_partial = true;
-            warnings.push(format!(
-                "{} of the attachments of {name} are images that can be run, such as {first}, and were left out: promote them \
-                 by their digests if you need them",
-                images.len()
-            ));
+            let count = images.len();
+            plan.omissions
+                .push(format!("{count} of the attachments of {name} are images that can be run, such as {first}"));
         }
+        warnings.extend(plan.omissions.iter().map(|omission| format!("{omission}, and were left out")));
         if found.depends_on_index {
             warnings.push(format!(
                 "{name} is part of an index whose signatures stay behind: promote the index to keep them"
@@ -225,11 +221,9 @@ impl PromotionPlan {
     ) -> Result<(), HttpError> {
         let PromotionRoute { source, target, tag } = &self.route;
         for namespace in namespaces {
-            if self.is_partial {
-                let message = format!(
-                    "some attachments of {} would be left out, so it cannot be checked: delete them",
-                    source.name
-                );
+            if let Some(omission) = self.omissions.first() {
+                let message =
+                    format!("{omission}. They would be left out, so admission cannot be checked: delete them");
                 return Err(HttpError::conflict(message));
             }
             let (source, target, tag) = (source.repository.name().clone(), target.name().clone(), tag.clone());
