@@ -216,6 +216,8 @@ groups: [{name: staff, claims: {email: '*@example.com'}}]
             (&verified, &address, true),
             (&address, &other, false),
             (&other, &verified, false),
+            (&json!({"email": "ben@example.com"}), &verified, false),
+            (&json!({}), &verified, true),
             (&address, &no_address, false),
             (&no_address, &address, false),
         ] {

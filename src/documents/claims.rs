@@ -8,31 +8,37 @@ pub(super) const EMAIL: &str = "email";
 /// The claims by which issuers say that an e-mail address is verified. The second is that of Entra ID.
 const EMAIL_VERIFIED: [&str; 2] = ["email_verified", "xms_edov"];
 
-/// What an issuer says about a client. It never has an unverified e-mail address, because at some issuers, people can
+/// What an issuer says about a client. An unverified e-mail address counts as missing, because at some issuers, people can
 /// enter any address.
 #[derive(Debug)]
-pub(crate) struct TrustedClaims(Map<String, Value>);
+pub(crate) struct TrustedClaims {
+    claims: Map<String, Value>,
+    /// The address that was left out.
+    unverified_email: Option<Value>,
+}
 
 impl TrustedClaims {
     /// Takes the claims of one token, or of one response of the userinfo endpoint.
     pub(crate) fn new(mut claims: Map<String, Value>) -> Self {
         let is_true = |value: &Value| *value == true || *value == "true" || *value == "1";
-        if !EMAIL_VERIFIED.iter().filter_map(|name| claims.get(*name)).any(is_true) {
-            claims.remove(EMAIL);
-        }
-        Self(claims)
+        let is_verified = EMAIL_VERIFIED.iter().filter_map(|name| claims.get(*name)).any(is_true);
+        let unverified_email = if is_verified { None } else { claims.remove(EMAIL) };
+        Self { claims, unverified_email }
     }
 
-    /// Adds the claims that are missing. Each source was checked alone, so neither can verify the address of the other.
-    pub(crate) fn add(&mut self, further: Self) {
-        for (name, value) in further.0 {
-            self.0.entry(name).or_insert(value);
+    /// Adds the claims that are missing. The further ones may verify an address by repeating it, but never replace it.
+    pub(crate) fn add(&mut self, mut further: Self) {
+        if self.unverified_email.as_ref().is_some_and(|address| further.get(EMAIL) != Some(address)) {
+            further.claims.retain(|name, _| name != EMAIL && !EMAIL_VERIFIED.contains(&name.as_str()));
+        }
+        for (name, value) in further.claims {
+            self.claims.entry(name).or_insert(value);
         }
     }
 
     /// The claim with this name, or else the nested one with this path. The names on a path may contain dots themselves.
     pub(super) fn get(&self, path: &str) -> Option<&Value> {
-        find(&self.0, path)
+        find(&self.claims, path)
     }
 }
 
