@@ -342,6 +342,18 @@ fn an_unreadable_document_loosens_nothing_and_leaves_the_others_in_force() -> Re
 
 /// Writes documents into the log of the only node, as another release might have done.
 async fn store_unchecked(cluster: &Cluster, documents: &[(&str, &str)]) -> Result<()> {
+    let changes =
+        documents.iter().map(|(name, text)| Ok(DocumentChange { name: name.parse()?, text: Some((*text).to_owned()) }));
+    let command = flotilla_raft::Command::ChangeDocuments {
+        changes: changes.collect::<Result<_>>()?,
+        condition: None,
+        rules: None,
+    };
+    propose_unchecked(cluster, command).await
+}
+
+/// Stops the only node, writes a command into its log, and starts it again.
+pub(crate) async fn propose_unchecked(cluster: &Cluster, command: flotilla_raft::Command) -> Result<()> {
     let node = cluster.node(0);
     node.stop().await?;
     let options = flotilla_raft::Options {
@@ -363,13 +375,6 @@ async fn store_unchecked(cluster: &Cluster, documents: &[(&str, &str)]) -> Resul
         upgrade_after: None,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         levels: Levels::SUPPORTED,
-    };
-    let changes =
-        documents.iter().map(|(name, text)| Ok(DocumentChange { name: name.parse()?, text: Some((*text).to_owned()) }));
-    let command = flotilla_raft::Command::ChangeDocuments {
-        changes: changes.collect::<Result<_>>()?,
-        condition: None,
-        rules: None,
     };
     let dialer = ::flotilla::dialer(&cluster.secret_file())?;
     // With a runtime of its own, no task outlives this and keeps the files locked.

@@ -3,15 +3,17 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Method};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::fixture::GROWN;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
+use flotilla_raft::{Command, level};
 
 use super::visitor::Visitor;
 use crate::fixture::{SOON, add, on_cluster_with, succeeds, want};
+use crate::values::propose_unchecked;
 
 fn single() -> Options {
     Options { nodes: 1, ..Options::default() }
@@ -182,22 +184,30 @@ fn what_has_ended_before_or_during_an_upgrade_stays_ended() -> Result<()> {
         stays_ended("a").await?;
         root.apply(&robot("ci", "c")).await?;
 
+        propose_unchecked(cluster, Command::RaiseLevel { level: level::ENDED_SECRETS - 1 }).await?;
+        root.apply("{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}").await?;
+        root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
         let mut browser = Visitor::logged_in(&node.url, "root", &password).await?;
-        let level = root.get("/api/v1/cluster").await?.json()["level"].as_u64().context("a level")?;
-        let can_revoke = level >= flotilla_raft::level::SIGN_ON.into();
-        if can_revoke {
-            want(&root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#, &[200]).await?;
-        }
+        want(&root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#, &[200]).await?;
+        ensure!(!browser.has_session(&node.url).await?);
+        stays_ended("b").await?;
+        let records = async || anyhow::Ok(root.get("/api/v1/revocations").await?.expect(&[200])?.text());
+        let before = records().await?;
+        ensure!(["issuer/corp", "robot/ci", "user/root"].iter().all(|name| before.contains(name)), "{before}");
+        ensure!(root.get("/api/v1/cluster").await?.json()["level"] == level::ENDED_SECRETS - 1);
+
         until_ok(GROWN, "the level is raised", async || {
             Ok(root.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
         })
         .await?;
-        root.apply("{kind: revocations, users: [{name: other, time: 2020-01-01T00:00:00Z}]}").await?;
+        root.apply(&user("ann", "a")).await?;
+        ensure!(records().await? == before);
+        want(&root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "ann"}"#, &[200]).await?;
         root.apply(&robot("ci", "d")).await?;
         for digit in ["a", "b", "c"] {
             stays_ended(digit).await?;
         }
-        ensure!(browser.has_session(&node.url).await? != can_revoke);
+        ensure!(!browser.has_session(&node.url).await?);
         Ok(())
     })
 }
