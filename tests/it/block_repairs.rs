@@ -334,7 +334,7 @@ fn a_review_warns_if_it_could_not_read_an_index_that_may_have_a_blocked_platform
             })
             .await?;
         }
-        let said = succeeds(cluster, &["policy", "explain", "hub.example/app:too-many"]).await?;
+        let said = succeeds(cluster, &["policy", "explain", "hub.example/app:too-many", "--namespace", "any"]).await?;
         ensure!(said.contains("it may be blocked"), "{said}");
         Ok(())
     })
