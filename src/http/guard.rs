@@ -23,7 +23,6 @@ use tracing::Instrument as _;
 
 use super::certificate::PortCertificate;
 use super::connection::Connection;
-use super::direct;
 use super::error::{Code, HttpError};
 use super::locations::Location;
 use super::mirror::Mirror;
@@ -32,6 +31,7 @@ use super::readiness::Readiness;
 use super::record::{Audited, ContentNotes, HandlerNotes, Record, RequestBody, RequestMetrics, ResponseBody};
 use super::route::{Answers, Route, is_page};
 use super::socket::Socket;
+use super::unsent::UnsentShare;
 use crate::access::{Access, Client, decode_basic};
 use crate::audit::AuditLog;
 use crate::config::{Auth, Config};
@@ -394,7 +394,12 @@ pub(crate) async fn guard(
     }
     record.answered(answer.status().as_u16(), answer.headers());
     in_flight.iter().for_each(|in_flight| in_flight.waits());
+    let unsent = match &socket {
+        Some(socket) if is_oci && !is_head => UnsentShare::of(socket, answer.body().size()),
+        _ => None,
+    };
     let answer = answer.map_body(|_, body| ResponseBody {
+        unsent,
         body,
         rest: Bytes::new(),
         id,
@@ -402,7 +407,7 @@ pub(crate) async fn guard(
         record: Some(record),
         _request: None,
     });
-    respond(request, direct::respond(socket.as_ref().filter(|_| is_oci && !is_head), answer))
+    respond(request, answer)
 }
 
 fn respond<B: MessageBody + 'static>(
@@ -451,6 +456,7 @@ pub(crate) async fn keep_body(
     let answer = contain(id.clone(), actor::on_behalf_of(actor, next(request))).await?;
     Ok(answer.map_body(|_, body| ResponseBody {
         body,
+        unsent: None,
         rest: Bytes::new(),
         id,
         in_flight,

@@ -4,7 +4,6 @@ pub(crate) mod body;
 pub(crate) mod certificate;
 pub(crate) mod connection;
 pub(crate) mod cookies;
-mod direct;
 pub(crate) mod error;
 pub(crate) mod freshness;
 pub(crate) mod guard;
@@ -20,6 +19,7 @@ pub(crate) mod request;
 pub(crate) mod revision;
 pub(crate) mod route;
 pub(crate) mod socket;
+mod unsent;
 pub(crate) mod view;
 
 use actix_web::http::header::{HeaderName, HeaderValue};

@@ -34,6 +34,7 @@ use super::last_hour::LastHour;
 use super::readiness::InFlight;
 use super::request::text;
 use super::route::{MANIFEST, is_page};
+use super::unsent::UnsentShare;
 use crate::access::{Client, Reason};
 use crate::audit::{AuditLog, AuditRecord, abbreviated};
 use crate::documents::access::ANONYMOUS;
@@ -366,7 +367,7 @@ impl Drop for Record {
     }
 }
 
-/// The most bytes that are passed to a connection at once. actix-web copies them, and no budget counts the copy.
+/// The most bytes that are passed to a connection at once. actix-web may copy them, and no budget counts the copy.
 const PIECE_MAX: usize = 512 << 10;
 
 /// The body of a response, with everything that must live until it is sent.
@@ -378,6 +379,7 @@ pub(crate) struct ResponseBody {
     pub(super) id: HeaderValue,
     pub(super) in_flight: Option<Rc<InFlight>>,
     pub(super) record: Option<Record>,
+    pub(super) unsent: Option<UnsentShare>,
     pub(super) _request: Option<RequestBody>,
 }
 
@@ -397,6 +399,9 @@ impl MessageBody for ResponseBody {
         }
         let length = self.rest.len().min(PIECE_MAX);
         let piece = self.rest.split_to(length);
+        if let Some(unsent) = &mut self.unsent {
+            unsent.adapt();
+        }
         // actix-web asks for a piece when the socket has accepted the previous one.
         self.in_flight.iter().for_each(|in_flight| in_flight.moved());
         self.record.iter_mut().for_each(|record| record.sent += piece.len() as u64);

@@ -1,10 +1,10 @@
-//! One connection of the client port. actix-web and the body of a large response ([`super::direct`]) both write to it.
+//! One connection of the client port. actix-web reads and writes it, and requests can reach it, too.
 
 use std::cell::RefCell;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use socket2::SockRef;
@@ -28,8 +28,6 @@ pub(crate) struct Socket(Rc<Shared>);
 
 struct Shared {
     transport: RefCell<Transport>,
-    /// The body that waits until actix-web has nothing left to write.
-    waiting: RefCell<Option<Waker>>,
     seat: Seat,
 }
 
@@ -52,7 +50,7 @@ impl Socket {
                 Transport::Tls(Box::new(tokio::time::timeout(HANDSHAKE_MAX, handshake).await??))
             }
         };
-        Ok(Self(Rc::new(Shared { transport: RefCell::new(transport), waiting: RefCell::default(), seat })))
+        Ok(Self(Rc::new(Shared { transport: RefCell::new(transport), seat })))
     }
 
     /// Its place among the connections of all clients.
@@ -63,16 +61,6 @@ impl Socket {
     /// Whether it is encrypted.
     pub(crate) fn is_tls(&self) -> bool {
         matches!(*self.0.transport.borrow(), Transport::Tls(_))
-    }
-
-    /// Wakes the task once actix-web has written everything that it holds. It only flushes then.
-    pub(super) fn wait_for_flush(&self, waker: &Waker) {
-        self.0.waiting.replace(Some(waker.clone()));
-    }
-
-    /// Whether that has not happened yet.
-    pub(super) fn is_waiting_for_flush(&self) -> bool {
-        self.0.waiting.borrow().is_some()
     }
 
     /// Limits how many bytes the kernel accepts beyond those that it can send at once.
@@ -105,10 +93,20 @@ impl AsyncWrite for Socket {
         self.writer(|writer| writer.poll_write(context, bytes))
     }
 
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.writer(|writer| writer.poll_write_vectored(context, slices))
+    }
+
+    /// Otherwise, actix-web would copy each piece of a blob into a buffer of its own (ADR 0020).
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(waker) = self.0.waiting.take() {
-            waker.wake();
-        }
         self.writer(|writer| writer.poll_flush(context))
     }
 
