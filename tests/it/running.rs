@@ -185,6 +185,12 @@ fn a_block_follows_what_pods_run_and_previews_agree_with_admission() -> Result<(
         let key = Key::new()?;
         key.sign(&origin.client(), "nested", &outer).await?;
         run_pod(&kubernetes, "nested", "reg.example/hub/nested:v1", &outer).await?;
+        // A list that was slow is used again for a while.
+        until_ok(SOON, "the pod is listed", async || {
+            ensure!(client.get("/api/v1/running").await?.text().contains("hub/nested"));
+            Ok(())
+        })
+        .await?;
         let policy = cluster.folder().join("policy.yaml");
         let rules = "rules: [{images: ['**/nested'], verb: {require: {signed: [a]}}}]";
         std::fs::write(
