@@ -194,6 +194,8 @@ fn handlers_and_pages_only_get_content_from_the_view() -> Result<()> {
         "oci/blobs",
         "oci/content",
         "oci/manifests",
+        // It only asks whether an index has been pushed before.
+        "oci/nesting",
         // It stores a manifest again where it was.
         "oci/rollback",
         "oci/shared_rows",

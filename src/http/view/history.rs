@@ -2,11 +2,9 @@
 //! people who have nothing to do with the earlier images.
 
 use flotilla_raft::{FormerManifest, ManifestRecord, Tag, TagVersion};
-use flotilla_storage::{Digest, StorageError};
+use flotilla_storage::Digest;
 
-use super::repository::Repository;
-
-type Read<T> = Result<T, StorageError>;
+use super::repository::{Read, Repository};
 
 impl Repository {
     /// Up to `limit` versions of a tag from before a revision, newest first. Those of a deleted repository are only for clients

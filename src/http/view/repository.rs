@@ -23,7 +23,7 @@ use crate::image::{ImageGraph, Pointer, ShortDigest};
 /// The most manifests that are read for a short digest.
 const SIMILAR_MAX: usize = 64;
 
-type Read<T> = Result<T, StorageError>;
+pub(super) type Read<T> = Result<T, StorageError>;
 
 /// A repository for which the client's permission has been checked. It need not exist.
 #[derive(Clone)]

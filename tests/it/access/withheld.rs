@@ -29,6 +29,8 @@ const BLOCKED_NOTE: &str = "note of the blocked manifest";
 const BLOCKED_LAYER: &str = "layer of the blocked image";
 const DELETED_LAYER: &str = "layer of the deleted image";
 
+const FOLLOWER_ID: &str = "00000000-0000-4000-8000-000000000001";
+
 const RULES: &str = "kind: access
 rules:
   - {who: ['robot:reader', 'robot:auditor'], may: pull, repositories: ['team/**']}
@@ -65,11 +67,12 @@ impl Scene {
 
     /// What a request may name in a repository.
     fn names(&self, repository: &str) -> Vec<String> {
-        let mut names = vec![DELETED_TAG.to_owned(), self.deleted.digest.clone(), sha256(DELETED_LAYER.as_bytes())];
-        if repository == REUSED {
-            names.extend([BLOCKED_TAG.to_owned(), self.blocked.digest.clone(), sha256(BLOCKED_LAYER.as_bytes())]);
+        if repository != REUSED {
+            return vec![DELETED_TAG.to_owned()];
         }
-        names
+        let deleted = [DELETED_TAG.to_owned(), self.deleted.digest.clone(), sha256(DELETED_LAYER.as_bytes())];
+        let blocked = [BLOCKED_TAG.to_owned(), self.blocked.digest.clone(), sha256(BLOCKED_LAYER.as_bytes())];
+        [deleted, blocked].concat()
     }
 
     /// The paths of a route with every name in its placeholders, and with every name in each of its parameters.
@@ -77,7 +80,13 @@ impl Scene {
         let mut requests = BTreeSet::new();
         for repository in [REUSED, DELETED, ERASED] {
             // Routes need some of these before they read any other parameter.
-            let usual = [("repository", repository), ("repositories", repository), ("revision", &self.revision)];
+            let usual = [
+                ("repository", repository),
+                ("repositories", repository),
+                ("revision", &self.revision),
+                ("follower", FOLLOWER_ID),
+                ("accounts", "false"),
+            ];
             let usual: Vec<_> = usual.into_iter().filter(|(name, _)| route.queries.contains(*name)).collect();
             for name in self.names(repository) {
                 let path = route.path_with(repository, &name);

@@ -290,7 +290,9 @@ fn forgotten_versions_of_a_block_are_a_gap_that_costs_no_other_event() -> Result
         push(&client, "app", "first").await?;
         for version in 0..=flotilla_raft::VERSIONS_MAX {
             client
-                .apply(&format!("{{kind: block, name: b, image: 'other.example/app:v1', reason: CVE-{version}}}"))
+                .apply(&format!(
+                    "{{kind: block, name: b, image: 'other.example/app:v1', digests: [], reason: CVE-{version}}}"
+                ))
                 .await?;
         }
         push(&client, "app", "last").await?;

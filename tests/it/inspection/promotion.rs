@@ -142,8 +142,8 @@ fn a_promotion_carries_no_second_image_and_merges_no_blocked_one() -> Result<()>
         let runnable = attach(Image::of_layers(vec!["a file system".into()])).await?;
         // ORAS attaches a file as a layer, but with an empty configuration.
         let file = attach(Image::of("{}".into(), vec!["notes".into()])).await?;
-        Key::new()?.sign(&client, "staging/api", &release.digest).await?;
         let signatures = format!("{}.sig", release.digest.replace(':', "-"));
+        client.push("staging/api", &signatures, &Image::of("{}".into(), vec!["signature".into()]), Way::Put).await?;
         let blocked = Image::random(&mut rand::rng(), &[100]);
         client.push("prod/api", &signatures, &blocked, Way::Put).await?;
         says(cluster, &format!("block {} --reason leak --yes", blocked.digest), &[]).await?;
