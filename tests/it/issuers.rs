@@ -75,22 +75,20 @@ rules:
         bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
         root.apply(&others).await?;
         bearer.manifest("payments/app", "v1").await?.expect(&[200])?;
-
-        // This is an access token of the client `alice`, which an issuer for people must not take for the person.
-        root.apply(&others.replace("groups: [{", "login: {}\ngroups: [{")).await?;
-        let refused = alice.get("/v2/").await?.expect(&[401])?;
-        ensure!(refused.text().contains("another client"), "{}", refused.text());
-        root.apply(&others).await?;
-        alice.get("/v2/").await?.expect(&[200])?;
-
         root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
         bearer.manifest("payments/app", "v1").await?.expect(&[401])?;
         alice.get("/v2/").await?.expect(&[401, 429])?;
 
         root.apply(&others).await?;
+        alice.get("/v2/").await?.expect(&[200])?;
         want(root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "corp/alice"}"#, &[200]).await?;
         let refused = alice.get("/v2/").await?.expect(&[401])?;
         ensure!(refused.text().contains("was revoked"), "{}", refused.text());
+
+        // This is an access token of the client `alice`, which an issuer for people must not take for the person.
+        root.apply(&others.replace("groups: [{", "login: {}\ngroups: [{")).await?;
+        let refused = alice.get("/v2/").await?.expect(&[401])?;
+        ensure!(refused.text().contains("another client"), "{}", refused.text());
         Ok(())
     })
 }
