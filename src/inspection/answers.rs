@@ -7,8 +7,8 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::attached_file::ReportList;
 use super::attachments::{Attachments, PlacedFile};
-use super::gaps::ReportList;
 use super::search::Wanted;
 use super::summary::platform_name;
 use super::{Examiner, Unread};

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 
+use super::attached_file::AttachedFile;
 use super::outline::Layout;
-use super::search::{AttachedFile, Search, SearchResult, Wanted};
+use super::search::{Search, SearchResult, Wanted};
 use super::summary::platform_name;
 use super::{Examiner, Unread};
 use crate::image::{ImageGraph, Platform};

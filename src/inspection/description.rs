@@ -7,9 +7,9 @@ use utoipa::ToSchema;
 
 use super::Examiner;
 use super::answers::{ListedFinding, ListedPackage, WantedRows};
+use super::attached_file::{AttachedFile, ReportList};
 use super::attachments::{Attachments, PlacedFile};
-use super::gaps::ReportList;
-use super::search::{AttachedFile, Wanted};
+use super::search::Wanted;
 use super::summary::{ImageSummary, platform_name};
 use crate::documents::demand::{APPROVAL, short_type};
 use crate::http::view::Repository;

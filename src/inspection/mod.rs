@@ -6,6 +6,7 @@
 
 mod about;
 mod answers;
+mod attached_file;
 mod attachments;
 mod description;
 mod facts;

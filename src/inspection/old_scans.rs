@@ -9,7 +9,8 @@ use flotilla_raft::{Command, LONG_ROUND, RepositoryName, Tasks, UndoAction, Undo
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
-use super::search::{AttachedFile, Search, SearchResult, Wanted};
+use super::attached_file::AttachedFile;
+use super::search::{Search, SearchResult, Wanted};
 use super::series::Series;
 use super::{Examiner, Inspector};
 use crate::documents::demand::short_type;

@@ -2,8 +2,7 @@
 
 use flotilla_storage::Digest;
 
-use super::gaps::ReportList;
-use super::search::AttachedFile;
+use super::attached_file::{AttachedFile, ReportList};
 
 /// What the attachments of a manifest must have in common for the newest to say all that counts. So no tool replaces the scans of
 /// another, nobody replaces a verified scan by attaching others, and a policy keeps the one that it depends on.
@@ -18,12 +17,12 @@ pub(super) struct Series<'a> {
     is_undated: bool,
     has_objection: bool,
     may_be_unreadable_scan: bool,
-    content: Option<Content<'a>>,
+    report: Option<ReportKind<'a>>,
 }
 
 /// What a report is, and what it is about.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Content<'a> {
+struct ReportKind<'a> {
     format: &'a str,
     tool: &'a str,
     platform: Option<String>,
@@ -45,7 +44,7 @@ impl<'a> Series<'a> {
             is_undated: file.is_undated(),
             has_objection: file.objection.is_some(),
             may_be_unreadable_scan: file.why_unreadable(ReportList::Findings).is_some(),
-            content: file.report.as_deref().map(|report| Content {
+            report: file.report.as_deref().map(|report| ReportKind {
                 format: report.format,
                 tool: &report.tool,
                 platform: report.platform.as_ref().map(ToString::to_string),

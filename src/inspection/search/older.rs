@@ -8,10 +8,10 @@ use std::hash::{BuildHasher as _, Hash, RandomState};
 use flotilla_storage::Digest;
 use quick_cache::sync::Cache;
 
-use super::{AttachedFile, Label, Search, Wanted};
+use super::{Search, Wanted};
 use crate::image::Descriptor;
 use crate::inspection::Unread;
-use crate::inspection::gaps::ReportList;
+use crate::inspection::attached_file::{AttachedFile, Label, ReportList};
 use crate::inspection::series::Series;
 
 /// How many older attachments are remembered. Each takes about 64 bytes.
