@@ -7,7 +7,7 @@ RELEASE := $(TARGET_DIR)/release
 timed = @echo '$(1)'; start=$$(date +%s); $(1) && echo "$$(($$(date +%s) - start)) s: $(1)"
 
 .DEFAULT_GOAL := help
-.PHONY: help dev test unit check tools setup fix conformance fuzz simulate chaos chaos-kubernetes bench docs image release pictures manifests deploy-check clean
+.PHONY: help dev test unit check tools former setup fix conformance fuzz simulate chaos chaos-kubernetes bench docs image release pictures manifests deploy-check clean
 # Only one cargo at a time: they share a target directory, and tests start real clusters.
 .NOTPARALLEL:
 
@@ -42,6 +42,9 @@ check: ## Check formatting, licences, lints, the manual and the documentation of
 tools: ## Install missing programs that the tests need (NO_INSTALL=1: only report them)
 	$(call timed,.ci/tools)
 
+former: ## Build release 0.12.1 for the tests of upgrades, which `make chaos` runs
+	tests/tools/build-release 0.12.1 former
+
 setup: tools
 
 fix: ## Format the code and apply clippy's fixes
@@ -69,7 +72,7 @@ simulate: ## Run clusters in simulated time until a seed fails or you stop it (A
 
 CHAOS := cargo run --release --locked --package chaos-tests --
 
-chaos: tools ## Run all fault tests on the release build. Takes about four hours
+chaos: tools former ## Run all fault tests on the release build. Takes about four hours
 # Without --workspace, the program has the features of a release.
 	cargo build --release --locked --bin flotilla
 	tests/tools/build-release 0.11.0 oldest
@@ -77,7 +80,7 @@ chaos: tools ## Run all fault tests on the release build. Takes about four hours
 	tests/tools/build-release 0.14.0 0.14.0
 	FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla cargo test --workspace --no-default-features --locked --test it -- --ignored --skip conformance::
 	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.14.0/flotilla FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla \
-		cargo test --workspace --no-default-features --locked --test it -- mixed_releases::
+		cargo test --workspace --no-default-features --locked --test it -- --ignored mixed_releases::
 	$(CHAOS) run --minutes 60
 	$(CHAOS) life --minutes 20 --jobs 3
 	$(CHAOS) life --minutes 10 --nodes 3
@@ -135,7 +138,7 @@ SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade 'upgrade --from fo
 	api-server clusters pod-logins backups documents uninstall models manual ipv6 random-user
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 
-chaos-kubernetes: tools image ## Run the image in a real Kubernetes cluster; part of `make chaos` (SCENARIOS='drain ipv6')
+chaos-kubernetes: tools former image ## Run the image in a real Kubernetes cluster; part of `make chaos` (SCENARIOS='drain ipv6')
 	cargo build --release --locked --bin flotilla
 	tests/tools/build-release 0.13.0 last
 	for scenario in $(SCENARIOS); do $(CHAOS) kubernetes $$scenario --image $(IMAGE) || exit 1; done
@@ -150,7 +153,7 @@ docs: ## Build the manual as a web site, and check its links: target/site/
 image: ## Build a container image with buildah: target/image/*.tar
 	deploy/build-image
 
-release: ## Build the files of a release for x86-64 and arm64, and start each of them: target/release-files/
+release: former ## Build the files of a release for x86-64 and arm64, and start each of them: target/release-files/
 	.ci/tools --release
 	cargo build --release --package chaos-tests --locked
 	deploy/release

@@ -25,15 +25,17 @@ pub fn find<const N: usize>(names: [&str; N]) -> anyhow::Result<Option<[PathBuf;
     Ok(None)
 }
 
-/// The program of release 0.12.1: `$FORMER_RELEASE`, else the one that `make tools` has built.
+/// The program of an earlier release: `$FORMER_RELEASE`, else that of 0.12.1.
 ///
 /// # Errors
-/// It is absent in CI.
-pub fn former() -> anyhow::Result<Option<PathBuf>> {
-    match env::var_os("FORMER_RELEASE") {
-        Some(named) => Ok(Some(PathBuf::from(named))),
-        None => Ok(find(["former/flotilla"])?.map(|[program]| program)),
+/// `make former` has not built it.
+pub fn former() -> anyhow::Result<PathBuf> {
+    if let Some(named) = env::var_os("FORMER_RELEASE") {
+        return Ok(PathBuf::from(named));
     }
+    let program = folder().unwrap_or_default().join("former/flotilla");
+    ensure!(program.is_file(), "release 0.12.1 is absent: run `make former`");
+    Ok(program)
 }
 
 /// The program of release 0.11.0, the oldest one whose options and documents must keep working.

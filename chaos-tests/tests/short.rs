@@ -107,12 +107,6 @@ async fn a_mix_of_all_faults_loses_nothing() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_of_the_last_release_are_upgraded_under_load() -> anyhow::Result<()> {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    scenarios::upgrade(seed()).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_pushes_survive_a_power_cut() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
     enclosed("crash --times 1").await

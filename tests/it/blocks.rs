@@ -363,8 +363,9 @@ fn accounts_leave_room_for_blocks() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
 fn a_block_that_finds_no_room_during_an_upgrade_is_told_to_complete_it() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+    let former = tools::former()?;
     on_cluster_with(Options { nodes: 1, binary: Some(former), ..Options::default() }, async |cluster| {
         push_small(cluster, "app", "v1").await?;
         use_up_documents(&cluster.client()).await?;
@@ -452,8 +453,9 @@ fn the_export_of_a_repository_has_a_blocked_image_that_was_deleted_before() -> R
 }
 
 #[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
 fn a_node_of_the_former_release_follows_the_block_of_a_digest_alone() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+    let former = tools::former()?;
     on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {
         let (image, _) = push_small(cluster, "app", "v1").await?;
         cluster.node(0).stop().await?;

@@ -140,8 +140,9 @@ fn a_refused_rollback_leaves_a_deleted_image_deleted() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
 fn a_refused_rollback_leaves_a_deleted_image_deleted_during_an_upgrade() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+    let former = tools::former()?;
     on_cluster_with(Options { nodes: 1, binary: Some(former), ..Options::default() }, async |cluster| {
         cluster.node(0).stop().await?;
         cluster.node(0).set_program(&binary()?);

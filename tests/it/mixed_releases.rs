@@ -12,8 +12,9 @@ use chaos_tests::wait::until_ok;
 use crate::fixture::{SOON, on_cluster_with};
 
 #[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
 fn old_and_new_nodes_hand_over_to_each_other_and_elect_each_other() -> Result<()> {
-    let Some(old) = tools::former()? else { return Ok(()) };
+    let old = tools::former()?;
     let new = binary()?;
     on_cluster_with(Options { binary: Some(old.clone()), ..Options::default() }, async |cluster| {
         for program in [&new, &old] {

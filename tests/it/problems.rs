@@ -381,8 +381,9 @@ fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
 fn what_an_upgrade_leaves_to_do() -> Result<()> {
-    let Some(former) = chaos_tests::tools::former()? else { return Ok(()) };
+    let former = chaos_tests::tools::former()?;
     on(Options { binary: Some(former), ..one_node() }, async |cluster, views| {
         let policy = |max_age: &str| {
             let rule = format!("{{images: ['**'], verb: {{require: {{digest: true, max_age: {max_age}}}}}}}");

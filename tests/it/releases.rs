@@ -130,8 +130,9 @@ const ASKED: [&str; 4] = [
 ];
 
 #[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
 fn what_the_last_release_accepted_means_the_same_today() -> Result<()> {
-    tools::former()?.map_or(Ok(()), |former| all_mean_the_same(&former))
+    all_mean_the_same(&tools::former()?)
 }
 
 #[test]

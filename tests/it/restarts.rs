@@ -50,8 +50,9 @@ fn a_cluster_is_healthy_only_once_a_restarted_node_has_what_was_pushed_meanwhile
 }
 
 #[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
 fn status_waits_for_a_restarted_node_during_an_upgrade_and_on_the_way_back() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+    let former = tools::former()?;
     on_cluster_with(Options { binary: Some(former.clone()), ..slow_repair() }, async |cluster| {
         restart_last(cluster, &binary()?, 0).await?;
         restart_last(cluster, &former, 2).await?;

@@ -1,7 +1,7 @@
 //! OpenSSL's strict mode, which Python uses since 3.13, accepts the certificates that nodes issue.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,13 +13,21 @@ use tokio::process::Command;
 use crate::fixture::{RUNTIME, SOON};
 
 #[test]
-fn a_strict_client_trusts_a_new_and_an_earlier_authority_at_once() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+fn a_strict_client_trusts_two_clusters_at_once() -> Result<()> {
+    trusts_a_new_authority_and_one_of(binary()?)
+}
+
+#[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
+fn a_strict_client_trusts_the_authority_of_an_earlier_release() -> Result<()> {
+    trusts_a_new_authority_and_one_of(tools::former()?)
+}
+
+fn trusts_a_new_authority_and_one_of(program: PathBuf) -> Result<()> {
     RUNTIME.block_on(async {
         let options = Options { nodes: 1, ..Options::with_args(["--tls-enabled=true"]) };
         let new = Cluster::launch(&options)?;
-        // The earlier release makes the authority.
-        let upgraded = Cluster::launch(&Options { binary: Some(former), ..options })?;
+        let upgraded = Cluster::launch(&Options { binary: Some(program), ..options })?;
         upgraded.node(0).kill();
         upgraded.node(0).set_program(&binary()?);
         upgraded.node(0).restart()?;

@@ -132,7 +132,7 @@ impl Fault {
 
 /// Injects faults for this many minutes. Only for [`enclosed`](super::enclosed) processes.
 pub async fn long_run(minutes: u64, seed: u64) -> anyhow::Result<()> {
-    let former = tools::former()?;
+    let former = tools::former().inspect_err(|error| println!("all nodes keep the current release: {error}")).ok();
     // A cluster that the current release has created may already store data that the former one cannot read.
     let options = Options { groups: true, clocks: true, binary: former.clone(), ..Options::default() };
     let cluster = Cluster::start(options).await?;

@@ -32,7 +32,7 @@ const GAP_MAX: Duration = Duration::from_secs(5);
 /// # Errors
 /// A client noticed more than a short pause.
 pub async fn upgrade(seed: u64) -> anyhow::Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+    let former = tools::former()?;
     let cluster = Cluster::start(Options { nodes: NODES, binary: Some(former.clone()), ..Options::default() }).await?;
     let result = run(&cluster, &former, seed).await;
     cluster.judged(result)

@@ -163,8 +163,9 @@ fn an_old_backup_is_restored_and_its_shared_token_is_reported() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs an earlier release, which `make chaos` builds"]
 fn what_has_ended_before_or_during_an_upgrade_stays_ended() -> Result<()> {
-    let Some(former) = tools::former()? else { return Ok(()) };
+    let former = tools::former()?;
     on_cluster_with(Options { auth: true, binary: Some(former), ..single() }, async |cluster| {
         let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
         let root = cluster.client().logged_in("root", &password);
