@@ -115,6 +115,9 @@ pub const PRECONDITIONS: u32 = 8;
 /// The state records up to which revision it has forgotten versions of blocks, so that a hook can report the events it missed.
 pub const BLOCKS_FLOOR: u32 = 8;
 
+/// A repository that is deleted again remembers its earlier deletions, so that restoring the last one reveals nothing of them.
+pub const EARLIER_DELETIONS: u32 = 8;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

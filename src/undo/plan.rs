@@ -263,6 +263,12 @@ impl UndoPlanner<'_> {
                         continue;
                     }
                     self.step(repository, UndoAction::ForgetDeletion(deletion.began));
+                    for earlier in self.registry.earlier_deletions(repository)? {
+                        if !self.incident.includes(earlier.began, earlier.time_ms, &earlier.actor) {
+                            break;
+                        }
+                        self.step(repository, UndoAction::ForgetDeletion(earlier.began));
+                    }
                     self.plan.report.repositories.push(repository.to_string());
                 }
             }

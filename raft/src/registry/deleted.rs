@@ -7,7 +7,7 @@ use crate::answer::Refusal;
 use crate::names::RepositoryName;
 use crate::records::{FormerManifest, RepositoryDeletion};
 use crate::rules::Rules;
-use crate::state_machine::{keys, revival_refusal};
+use crate::state_machine::{EARLIER_DELETIONS_MAX, keys, revival_refusal};
 
 impl Registry {
     /// The last deletion of a repository, unless it was restored, erased or forgotten since.
@@ -16,6 +16,15 @@ impl Registry {
     /// Damaged data.
     pub fn deletion(&self, repository: &RepositoryName) -> Result<Option<RepositoryDeletion>, StorageError> {
         self.row(&keys::deleted(repository))
+    }
+
+    /// The deletions of a repository before its last one, newest first. Each counts again when the later ones are taken back.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn earlier_deletions(&self, repository: &RepositoryName) -> Result<Vec<RepositoryDeletion>, StorageError> {
+        let rows = self.store.scan(&keys::earlier_deletions(repository), None, EARLIER_DELETIONS_MAX)?;
+        rows.iter().rev().map(|(_, stored)| self.decoded(stored)).collect()
     }
 
     /// Up to `limit` repositories with a [`Registry::deletion`], after `after` in byte order.

@@ -133,7 +133,7 @@ impl Registry {
             self.verify_as::<TotalSize>(key, stored)
         } else if key.starts_with(&keys::cursors()) {
             self.verify_as::<crate::Cursor>(key, stored)
-        } else if key.starts_with(&keys::all_deleted()) {
+        } else if key.starts_with(&keys::all_deleted()) || key.starts_with(&keys::all_earlier_deletions()) {
             self.verify_as::<RepositoryDeletion>(key, stored)
         } else if key.starts_with(&keys::report_heads()) {
             self.verify_as::<ReportHead>(key, stored)

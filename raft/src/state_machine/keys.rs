@@ -145,6 +145,21 @@ pub(crate) fn deleted(repository: &RepositoryName) -> Vec<u8> {
     [all_deleted(), repository.as_str().as_bytes().to_vec()].concat()
 }
 
+/// The prefix of the [`earlier_deletions`] of all repositories.
+pub(crate) fn all_earlier_deletions() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"deleted-earlier/"])
+}
+
+/// The prefix of the deletions of a repository before its last one, oldest first.
+pub(crate) fn earlier_deletions(repository: &RepositoryName) -> Vec<u8> {
+    [&all_earlier_deletions()[..], repository.as_str().as_bytes(), &[0]].concat()
+}
+
+/// The row with an earlier deletion of a repository, which began at this revision.
+pub(crate) fn earlier_deletion(repository: &RepositoryName, began: u64) -> Vec<u8> {
+    [earlier_deletions(repository), began.to_be_bytes().to_vec()].concat()
+}
+
 /// The row with the size of the shelved blobs and deleted manifests of a repository, or of a path with `/**`.
 pub(crate) fn deleted_size(repositories: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"deleted-size/", repositories.as_bytes()])

@@ -44,6 +44,7 @@ pub use documents::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 pub(crate) use layout::Layout;
 pub(crate) use listings::ALL_LISTED;
 pub(crate) use reader::Reader;
+pub(crate) use repositories::EARLIER_DELETIONS_MAX;
 pub(crate) use requests::WINDOW as REQUESTS_WINDOW;
 pub(crate) use sizes::{all_measured, exceeded, used};
 pub(crate) use state::{Requests, State};

@@ -12,6 +12,9 @@ use crate::records::{ManifestRecord, RepositoryDeletion};
 /// How many tags, manifests or blobs one entry removes. Others wait while it is applied.
 const REMOVED_MAX: usize = 100;
 
+/// How many deletions of a repository are remembered besides its last one. Each also hides what was deleted before it.
+pub(crate) const EARLIER_DELETIONS_MAX: usize = 16;
+
 /// Begins or continues to remove a repository with its history.
 pub(super) fn erase(state: &mut State<'_>, repository: &RepositoryName) -> Applied {
     let is_shelved = state.exists(&keys::deleted(repository))?;
@@ -26,6 +29,9 @@ pub(super) fn erase(state: &mut State<'_>, repository: &RepositoryName) -> Appli
     let result = advance(state, repository, Keep::ForTags)?;
     if is_shelved && result.is_ok() {
         state.delete(keys::deleted(repository));
+        for key in earlier_deletions(state, repository)? {
+            state.delete(key);
+        }
     }
     Ok(result)
 }
@@ -41,12 +47,47 @@ pub(super) fn shelve(state: &mut State<'_>, repository: &RepositoryName) -> Appl
     if let Some(refusal) = blocks::refusal_in(state, repository)? {
         return Ok(Err(refusal));
     }
+    let earlier: Option<RepositoryDeletion> = state.get(&keys::deleted(repository))?;
     let actor = state.actor().to_owned();
-    shelve_some(
-        state,
-        repository,
-        RepositoryDeletion { began: state.index(), ended: u64::MAX, time_ms: state.time_ms(), actor },
-    )
+    let deletion = RepositoryDeletion { began: state.index(), ended: u64::MAX, time_ms: state.time_ms(), actor };
+    let result = shelve_some(state, repository, deletion)?;
+    if let Some(earlier) = earlier
+        && result.is_ok()
+        && state.level()? >= level::EARLIER_DELETIONS
+    {
+        let mut known = earlier_deletions(state, repository)?;
+        if known.len() == EARLIER_DELETIONS_MAX {
+            state.delete(known.remove(0));
+        }
+        state.put(keys::earlier_deletion(repository, earlier.began), &earlier)?;
+    }
+    Ok(result)
+}
+
+/// Forgets the last deletion of a repository, if it began at this revision. The one before it counts again.
+pub(super) fn forget_deletion(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    began: u64,
+) -> Result<(), StorageError> {
+    let last = keys::deleted(repository);
+    if state.get::<RepositoryDeletion>(&last)?.is_none_or(|deletion| deletion.began != began) {
+        return Ok(());
+    }
+    if let Some(key) = earlier_deletions(state, repository)?.pop()
+        && let Some(earlier) = state.get::<RepositoryDeletion>(&key)?
+    {
+        state.delete(key);
+        return state.put(last, &earlier);
+    }
+    state.delete(last);
+    Ok(())
+}
+
+/// The keys of the deletions before the last one, oldest first. There are none below [`level::EARLIER_DELETIONS`].
+fn earlier_deletions(state: &State<'_>, repository: &RepositoryName) -> Result<Vec<Vec<u8>>, StorageError> {
+    let rows = state.scan_some(&keys::earlier_deletions(repository), None, EARLIER_DELETIONS_MAX)?;
+    Ok(rows.into_iter().map(|(key, _)| key).collect())
 }
 
 /// Continues a deletion that has begun.

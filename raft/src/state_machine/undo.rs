@@ -3,13 +3,11 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::manifests::Keep;
-use super::{Applied, State, blobs, blocks, keys, manifests, sizes, tags};
+use super::{Applied, State, blobs, blocks, keys, manifests, repositories, sizes, tags};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{UndoAction, UndoStep};
 use crate::names::{RepositoryName, Tag};
-use crate::records::{
-    BlobRecord, FormerManifest, Lineage, ManifestRecord, Parents, RepositoryDeletion, TagPush, TagRecord, TagVersion,
-};
+use crate::records::{BlobRecord, FormerManifest, Lineage, ManifestRecord, Parents, TagPush, TagRecord, TagVersion};
 use crate::rules::{MissingContent, Rules};
 
 /// Takes the steps that are possible.
@@ -25,12 +23,7 @@ pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
             UndoAction::Revive(digest) => revive(state, repository, digest)?,
             UndoAction::Revert { tag, from, to } => revert(state, repository, tag, *from, *to)?,
             UndoAction::Withdraw(digest) => withdraw(state, repository, digest)?,
-            UndoAction::ForgetDeletion(began) => {
-                let key = keys::deleted(repository);
-                if state.get::<RepositoryDeletion>(&key)?.is_some_and(|deletion| deletion.began == *began) {
-                    state.delete(key);
-                }
-            }
+            UndoAction::ForgetDeletion(began) => repositories::forget_deletion(state, repository, *began)?,
         }
     }
     Ok(Ok(Outcome::Done))

@@ -15,7 +15,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use super::hidden::{Route, reading_routes};
 use crate::fixture::{SOON, add, on_cluster_with};
 
-/// It was deleted, and its name is in use again. Now it has the blocked image.
+/// It was deleted, and its name is in use again. The new repository has the blocked image, and was deleted and restored.
 const REUSED: &str = "team/reused";
 const DELETED: &str = "team/deleted";
 const ERASED: &str = "team/erased";
@@ -59,6 +59,8 @@ impl Scene {
             root.delete(&format!("/api/v1/repositories/{path}")).await?.expect(&[200, 202, 204])?;
         }
         root.push(REUSED, BLOCKED_TAG, &blocked, Way::Put).await?;
+        root.delete(&format!("/api/v1/repositories/{REUSED}")).await?.expect(&[200, 202, 204])?;
+        root.post(&format!("/api/v1/deleted-repositories/{REUSED}/restore")).await?.expect(&[200])?;
         let digest = &blocked.digest;
         root.apply(&format!("{{kind: block, name: b, image: '{digest}', reason: CVE-1, digests: ['{digest}']}}"))
             .await?;

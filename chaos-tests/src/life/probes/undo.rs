@@ -58,6 +58,14 @@ pub(in crate::life) async fn restore_repository(life: &mut Life, repository: Rep
     if ended.status == Some(1) && !is_promised {
         return check_unchanged(&before, &life.model);
     }
+    // Once the last deletion has been taken back, an earlier one is next.
+    if deletion.is_some_and(|step| journal.may_be_undone(step)) {
+        for step in journal.deletions_of(repository) {
+            if check_result(life, &before, &Incident { by: Actor::Client, steps: step..step + 1 }, &ended).is_ok() {
+                return Ok(());
+            }
+        }
+    }
     let incident = Incident { by: Actor::Client, steps: deletion.map_or(0..0, |step| step..step + 1) };
     check_result(life, &before, &incident, &ended).map(drop)
 }

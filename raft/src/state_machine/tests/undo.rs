@@ -5,10 +5,10 @@ use flotilla_storage::Keyspace;
 use super::memory::Memory;
 use super::scenario::{command, digest};
 use crate::answer::{Outcome, Refusal};
-use crate::command::Proposal;
+use crate::command::{Command, Proposal, UndoAction, UndoStep};
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, FormerManifest, ManifestRecord, TagRecord, TagVersion};
-use crate::state_machine::{Reader as _, keys};
+use crate::records::{BlobRecord, FormerManifest, ManifestRecord, RepositoryDeletion, TagRecord, TagVersion};
+use crate::state_machine::{EARLIER_DELETIONS_MAX, Reader as _, keys};
 
 fn play(memory: &mut Memory, lines: &str) {
     for line in lines.split("; ") {
@@ -88,6 +88,37 @@ fn a_deletion_is_continued_under_the_name_that_began_it_and_never_begun_again() 
     );
     assert_eq!(memory.one(command("resume app")).result, Err(Refusal::RepositoryUnknown));
     assert!(tag(&memory, "v1").is_some());
+}
+
+/// Pushes to `app` and deletes it, and returns that deletion.
+fn delete_again(memory: &mut Memory) -> RepositoryDeletion {
+    play(memory, "put app m v1 -; shelve app; resume app");
+    memory.row(&keys::deleted(&app())).unwrap()
+}
+
+#[test]
+fn from_level_8_on_an_earlier_deletion_counts_again_when_the_last_is_taken_back() {
+    for level in [7, 8] {
+        let mut memory = after(&format!("level {level}"));
+        let first = delete_again(&mut memory);
+        let second = delete_again(&mut memory);
+        let step = UndoStep { repository: app(), action: UndoAction::ForgetDeletion(second.began) };
+        memory.one(Command::Undo(vec![step])).result.unwrap();
+        let expected = if level == 8 { Some(first) } else { None };
+        assert_eq!(memory.row::<RepositoryDeletion>(&keys::deleted(&app())), expected);
+        assert_eq!(memory.scan(&keys::all_earlier_deletions(), None, 1).unwrap(), []);
+    }
+}
+
+#[test]
+fn earlier_deletions_are_limited_and_erased_with_their_repository() {
+    let mut memory = after("level 8");
+    for _ in 0..EARLIER_DELETIONS_MAX + 3 {
+        delete_again(&mut memory);
+    }
+    assert_eq!(memory.scan(&keys::all_earlier_deletions(), None, 100).unwrap().len(), EARLIER_DELETIONS_MAX);
+    play(&mut memory, "delete-repository app");
+    assert_eq!(memory.scan(&keys::all_earlier_deletions(), None, 1).unwrap(), []);
 }
 
 /// Checks that every manifest has its parts, and that every deleted one could get its blobs back.
