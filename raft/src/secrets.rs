@@ -188,12 +188,14 @@ fn is_ended(
     secret: AccountSecret,
     origin: AccountOrigin,
 ) -> Result<bool, StorageError> {
+    let is_unused = index.holders(secret.plain, 1)?.is_empty();
+    if has_tokens(account) {
+        // Below level 8, a token is recorded under each name that has declared it. One that a robot still has can move there.
+        return Ok(index.has_ended(secret.plain)? || (is_unused && index.has_ended(secret.named)?));
+    }
     if index.has_ended(secret.named)? {
         return Ok(true);
     }
-    if !index.has_ended(secret.plain)? {
-        return Ok(false);
-    }
     // Users may share a hash. For other users, it only ends with the last one who has it, who may be in the backup.
-    Ok(has_tokens(account) || (origin != AccountOrigin::Restored && index.holders(secret.plain, 1)?.is_empty()))
+    Ok(origin != AccountOrigin::Restored && is_unused && index.has_ended(secret.plain)?)
 }

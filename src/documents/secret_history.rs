@@ -31,21 +31,14 @@ impl SecretHistory {
         for name in registry.document_names()? {
             if is_account(&name) {
                 history.add_account(&name, &versions(registry, &name)?);
-                continue;
-            }
-            if !matches!(name.kind(), "issuer" | "revocations") {
-                continue;
-            }
-            let Some((revision, version)) = registry.document_version(&name, None)? else { continue };
-            match (name.kind(), version.text) {
-                ("issuer", None) => {
-                    let former = registry.document_version(&name, Some(revision))?.and_then(|(_, former)| former.text);
-                    if former.is_some_and(|text| Issuer::parse(&text).is_ok_and(|issuer| issuer.login.is_some())) {
-                        history.records.entry(name.to_string()).or_default().revoked_ms = version.time_ms;
-                    }
+            } else if name.kind() == "issuer" {
+                if let Some(time_ms) = login_ended_ms(registry, &name)? {
+                    history.records.entry(name.to_string()).or_default().revoked_ms = time_ms;
                 }
-                ("revocations", Some(text)) => revocations = Revocations::parse(&text).unwrap_or_default().records(),
-                _ => {}
+            } else if name.kind() == "revocations"
+                && let Some(text) = registry.document_version(&name, None)?.and_then(|(_, version)| version.text)
+            {
+                revocations = Revocations::parse(&text).unwrap_or_default().records();
             }
         }
         history.complete(revocations);
@@ -107,6 +100,20 @@ fn versions(registry: &Registry, account: &DocumentName) -> Result<Vec<Vec<Accou
         }
     }
     Ok(found)
+}
+
+/// When an issuer was deleted or lost its `login`, in milliseconds since the Unix epoch; `None` if it has one, or never had.
+fn login_ended_ms(registry: &Registry, issuer: &DocumentName) -> Result<Option<u64>, StorageError> {
+    let mut ended_ms = None;
+    let mut before = None;
+    while let Some((revision, version)) = registry.document_version(issuer, before)? {
+        if version.text.is_some_and(|text| Issuer::parse(&text).is_ok_and(|issuer| issuer.login.is_some())) {
+            return Ok(ended_ms);
+        }
+        ended_ms = Some(version.time_ms);
+        before = Some(revision);
+    }
+    Ok(None)
 }
 
 impl SecretIndex for SecretHistory {

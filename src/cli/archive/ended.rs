@@ -3,14 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
+use flotilla_raft::DocumentName;
+use flotilla_raft::secrets::{AccountSecret, has_tokens};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::layout::{Descriptor, ENDED};
+use crate::api::documents::DocumentVersions;
 use crate::api::ended::{EndedAccount, EndedAccounts};
 use crate::cli::api::{self, Node};
+use crate::cli::documents::text_at;
 use crate::cli::output::complain;
 use crate::documents::Document;
-use crate::documents::account::secrets_in;
+use crate::documents::account::{is_account, secrets_in};
 use crate::documents::account_changes::in_parts;
 
 const PATH: &str = "/api/v1/revocations";
@@ -36,14 +40,76 @@ pub(super) async fn fetch(node: &Node) -> anyhow::Result<Vec<EndedAccount>> {
     }
 }
 
-/// Adds what an entry of an archive has to a registry. `documents` are those of the entry.
+/// What has ended according to an entry of an archive. `documents` are those of the entry.
 ///
 /// # Errors
-/// The entry is damaged, or the registry does not answer or refuses the login.
-pub(super) async fn restore(node: &Node, entry: &Descriptor, documents: &[Document]) -> anyhow::Result<()> {
-    let Some(text) = entry.annotations.get(ENDED) else { return Ok(()) };
+/// The entry is damaged.
+pub(super) fn read(entry: &Descriptor, documents: &[Document]) -> anyhow::Result<Vec<EndedAccount>> {
+    let Some(text) = entry.annotations.get(ENDED) else { return Ok(Vec::new()) };
     let mut accounts: Vec<EndedAccount> = serde_json::from_str(text).context("the archive is damaged")?;
     keep_valid_secrets(&mut accounts, documents);
+    Ok(accounts)
+}
+
+/// The accounts of a registry that a backup does not replace, and whose secrets have all ended according to it, each with its
+/// revision. A new cluster often gets them from outdated files in Git, before the backup can tell it what has ended.
+///
+/// # Errors
+/// The registry does not answer, or refuses the login.
+pub(super) async fn outdated_accounts(
+    node: &Node,
+    ended: &[EndedAccount],
+    documents: &[Document],
+) -> anyhow::Result<Vec<(DocumentName, u64)>> {
+    let mut found = Vec::new();
+    let ended = BTreeSet::from_iter(ended.iter().flat_map(|account| &account.fingerprints));
+    if ended.is_empty() {
+        return Ok(found);
+    }
+    let restored = BTreeSet::from_iter(documents.iter().map(|document| &document.name));
+    let valid = documents.iter().filter_map(|document| secrets_in(&document.name, &document.text)).flatten();
+    let valid = BTreeSet::from_iter(valid.map(|secret| secret.plain));
+    let (DocumentVersions { revision, versions }, _) = node.get("/api/v1/documents").await?;
+    for version in versions {
+        let name = version.document;
+        if !is_account(&name) || restored.contains(&name) {
+            continue;
+        }
+        let has_ended = |secret: &AccountSecret| {
+            let is_named = ended.contains(&secret.named.to_string());
+            if !has_tokens(&name) {
+                return is_named;
+            }
+            !valid.contains(&secret.plain) && (is_named || ended.contains(&secret.plain.to_string()))
+        };
+        let secrets = secrets_in(&name, &text_at(node, &name, revision).await?).unwrap_or_default();
+        if !secrets.is_empty() && secrets.iter().all(has_ended) {
+            found.push((name, version.revision));
+        }
+    }
+    Ok(found)
+}
+
+/// Deletes an account that [`outdated_accounts`] has found. A failure is only a warning, because the restored documents may
+/// have ended the login of the import itself.
+pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revision: u64) {
+    let reason = "the backup says that its password or tokens have ended";
+    match node.send(Method::DELETE, &format!("/api/v1/documents/{account}"), |request| request).await {
+        Ok(_) => complain(format_args!(
+            "warning: deleted {account}, because {reason}; `flotilla rollback {account} --to {revision} --revive-secrets` \
+             undoes that"
+        )),
+        Err(error) => complain(format_args!(
+            "warning: {account} can still log in, although {reason}: run `flotilla delete {account}` ({error:#})"
+        )),
+    }
+}
+
+/// Adds what has ended to a registry.
+///
+/// # Errors
+/// The registry does not answer, or refuses the login.
+pub(super) async fn restore(node: &Node, accounts: Vec<EndedAccount>) -> anyhow::Result<()> {
     for accounts in in_parts(accounts, |account| account.fingerprints.len()) {
         let part = EndedAccounts { accounts };
         let response = node.open(Method::PUT, PATH, |request| request.json(&part).timeout(api::PATIENCE)).await?;

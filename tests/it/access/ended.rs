@@ -142,6 +142,37 @@ fn a_backup_and_a_second_site_know_what_has_ended() -> Result<()> {
 }
 
 #[test]
+fn a_restore_deletes_the_ended_accounts_that_a_new_cluster_got_from_git() -> Result<()> {
+    on_cluster_with(single(), async |source| {
+        let backup = source.folder().join("backup").display().to_string();
+        apply(source, &[&robot("ci", "a"), &robot("old", "b"), &user("ann", "a"), &user("bob", "a")], &[]).await?;
+        for account in ["robot/ci", "robot/old", "user/bob"] {
+            succeeds(source, &["delete", account]).await?;
+        }
+        succeeds(source, &["export", "--everything", &backup]).await?;
+
+        let restored = &Cluster::start(single()).await?;
+        let git = [robot("ci", "a"), robot("renamed", "b"), robot("new", "c"), user("bob", "a"), user("eve", "a")];
+        let git = git.each_ref().map(String::as_str);
+        apply(restored, &git, PRUNE).await?;
+        let said = succeeds(restored, &["import", "--everything", &backup]).await?;
+        ensure!(said.matches("warning: deleted").count() == 3, "{said}");
+        apply(restored, &git, PRUNE).await?;
+        for (account, exists) in [
+            ("robot/ci", false),
+            ("robot/renamed", false),
+            ("user/bob", false),
+            ("robot/new", true),
+            ("user/ann", true),
+            ("user/eve", true),
+        ] {
+            ensure!(text(&restored.client(), account).await?.is_empty() != exists, "{account}: {said}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn an_old_backup_is_restored_and_its_shared_token_is_reported() -> Result<()> {
     on_cluster_with(single(), async |cluster| {
         let client = cluster.client();
@@ -188,13 +219,18 @@ fn what_has_ended_before_or_during_an_upgrade_stays_ended() -> Result<()> {
         propose_unchecked(cluster, Command::RaiseLevel { level: level::ENDED_SECRETS - 1 }).await?;
         root.apply("{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}").await?;
         root.delete("/api/v1/documents/issuer/corp").await?.expect(&[200])?;
+        for login in [", login: {}", ""] {
+            root.apply(&format!("{{kind: issuer, name: jobs, url: 'https://ci.example', audience: flotilla{login}}}"))
+                .await?;
+        }
         let mut browser = Visitor::logged_in(&node.url, "root", &password).await?;
         want(&root, Method::POST, "/api/v1/revocations", &[], r#"{"user": "root"}"#, &[200]).await?;
         ensure!(!browser.has_session(&node.url).await?);
         stays_ended("b").await?;
         let records = async || anyhow::Ok(root.get("/api/v1/revocations").await?.expect(&[200])?.text());
         let before = records().await?;
-        ensure!(["issuer/corp", "robot/ci", "user/root"].iter().all(|name| before.contains(name)), "{before}");
+        let accounts = ["issuer/corp", "issuer/jobs", "robot/ci", "user/root"];
+        ensure!(accounts.iter().all(|name| before.contains(name)), "{before}");
         ensure!(root.get("/api/v1/cluster").await?.json()["level"] == level::ENDED_SECRETS - 1);
 
         until_ok(GROWN, "the level is raised", async || {

@@ -79,6 +79,16 @@ fn a_token_belongs_to_one_robot_and_moves_with_a_rename() {
 }
 
 #[test]
+fn a_valid_token_moves_to_a_robot_that_declared_it_at_an_earlier_level() {
+    let mut memory = adopted();
+    play(&mut memory, SecretTerms::default(), &["robot/a=x"]);
+    let fingerprints = vec![secret("robot/b", 'x').named, secret("robot/b", 'y').named];
+    let ended = [(UNKNOWN_ACCOUNT.to_owned(), EndedRecord { revoked_ms: 0, fingerprints })];
+    assert!(is_applied(&mut memory, AccountsChange { ended: ended.into(), ..AccountsChange::default() }));
+    play(&mut memory, SecretTerms::default(), &["!robot/b=y", "!robot/b=x", "robot/a= robot/b=x"]);
+}
+
+#[test]
 fn users_share_a_hash_and_lose_it_one_by_one() {
     let steps = ["user/a=x user/b=x", "user/a=y", "user/b=x", "user/c=x", "!user/a=x"];
     play(&mut adopted(), SecretTerms::default(), &steps);

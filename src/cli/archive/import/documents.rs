@@ -70,7 +70,13 @@ impl Import {
             let applied = self.apply_block(&Block::parse(&document.text)?, &document.text, entry).await;
             applied.with_context(|| format!("cannot apply {}", document.name))?;
         }
-        ended::restore(&self.node, entry, &others).await.context("cannot restore the revocations")?;
+        let records = ended::read(entry, &others)?;
+        let mut outdated = Vec::new();
+        if !self.revive_secrets {
+            outdated =
+                ended::outdated_accounts(&self.node, &records, &others).await.context("cannot read the accounts")?;
+        }
+        ended::restore(&self.node, records).await.context("cannot restore the revocations")?;
         if !others.is_empty() {
             let text = join(others.into_iter().map(|document| document.text));
             let fill = |request: RequestBuilder| reviving(request.body(text), self.revive_secrets);
@@ -80,6 +86,10 @@ impl Import {
                 .iter()
                 .filter(|change| is_account(&change.document) || change.document.kind() == "follow")
                 .for_each(tell_warnings);
+        }
+        // Last, because this user may be among them.
+        for (account, revision) in outdated {
+            ended::delete_outdated(&self.node, &account, revision).await;
         }
         say("Applied users, access rules, policies and settings.");
         Ok(())
