@@ -82,14 +82,14 @@ impl Scene {
         let mut requests = BTreeSet::new();
         for repository in [REUSED, DELETED, ERASED] {
             // Routes need some of these before they read any other parameter.
-            let usual = [
-                ("repository", repository),
-                ("repositories", repository),
-                ("revision", &self.revision),
-                ("follower", FOLLOWER_ID),
-                ("accounts", "false"),
-            ];
-            let usual: Vec<_> = usual.into_iter().filter(|(name, _)| route.queries.contains(*name)).collect();
+            let mut usual = vec![("repository", repository), ("repositories", repository)];
+            if route.queries.contains("follower") {
+                // For these routes, a revision is a part of the follower's position.
+                usual.extend([("follower", FOLLOWER_ID), ("accounts", "false")]);
+            } else {
+                usual.push(("revision", self.revision.as_str()));
+            }
+            usual.retain(|(name, _)| route.queries.contains(*name));
             for name in self.names(repository) {
                 let path = route.path_with(repository, &name);
                 requests.insert(route.request(&path, &[]).path);
