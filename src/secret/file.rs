@@ -22,7 +22,7 @@ use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use super::tls::crypto_provider;
+use super::provider::crypto_provider;
 use crate::values::pem::{self, Pem, SECRET_LINE};
 
 /// The most secret lines in a file. A rotation needs two.

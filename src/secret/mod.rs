@@ -5,6 +5,7 @@
 //! trusted completely.
 
 mod file;
+mod provider;
 mod sealed;
 #[cfg(test)]
 mod tests;
@@ -32,8 +33,8 @@ use rustls::pki_types::{CertificateDer, DnsName};
 use socket2::{SockRef, Socket};
 
 pub(crate) use file::{Purpose, Secret, decode, encode, generate};
+pub(crate) use provider::crypto_provider;
 use tls::Keys;
-pub(crate) use tls::crypto_provider;
 
 use crate::blocking::blocking;
 use crate::config::Config;

@@ -22,6 +22,7 @@ use rustls::{
 };
 
 use super::file::Secret;
+use super::provider::crypto_provider;
 
 /// How often the same refusal is logged. A node that is refused retries several times a second.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
@@ -100,12 +101,6 @@ impl Keys {
         }
         Err(CertificateError::UnknownIssuer.into())
     }
-}
-
-/// The cryptography of all TLS connections.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, but the other providers need a larger C library")]
-pub(crate) fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
 }
 
 /// Prefers the cipher that needs the least processor time, because nodes send each other every blob.
