@@ -1,6 +1,5 @@
 //! Looks at how the values of a document are spelled, which their parsed forms no longer show.
 
-use bytesize::ByteSize;
 use flotilla_raft::level;
 use serde_json::Value;
 
@@ -82,7 +81,7 @@ impl Spelling {
         let (checked, is_usual) = match field {
             "history" | "garbage_grace" | "after" | "fresh_for" | "min_age" | "keep_for" | "keep_pulled"
             | "max_age" => (duration::check(text), humantime::parse_duration(text).is_ok()),
-            "limit" => (size::check(text), text.parse::<ByteSize>().is_ok()),
+            "limit" => (size::check(text), crate::values::text::bare(text) == text),
             "expires" => (Ok(()), humantime::parse_rfc3339_weak(text).is_ok()),
             "keep_tags" | "url" => (Ok(()), crate::values::text::bare(text) == text),
             _ => return,
