@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 use super::LoginError;
 use super::accounts::{Accounts, Identity};
 use super::discovery::{OpenId, discover};
-use super::person::{Arrival, Person};
+use super::person::{Arrival, Person, SignedToken};
 use crate::documents::issuer::Issuer;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
 
@@ -52,13 +52,6 @@ pub(super) fn named_issuer(password: &str) -> Option<String> {
     // All such tokens begin with an encoded `{"`.
     let is_token = password.starts_with("ey") && password.matches('.').count() == 2;
     is_token.then(|| insecure_decode_claims::<Unverified>(password).ok()).flatten().map(|token| token.iss)
-}
-
-/// A token with a valid signature and audience that has not expired. [`Person::of_token`] decides whom it logs in.
-pub(super) struct SignedToken {
-    /// The field `typ` of its header.
-    pub(super) media_type: Option<String>,
-    pub(super) claims: Map<String, Value>,
 }
 
 /// Verifies the tokens of issuers. Cheap to clone.

@@ -4,7 +4,6 @@
 use serde_json::{Map, Value};
 
 use super::accounts::Identity;
-use super::issuers::SignedToken;
 use crate::documents::claims::TrustedClaims;
 use crate::documents::issuer::Issuer;
 use crate::timestamp::rfc3339;
@@ -20,6 +19,13 @@ const PURPOSE_CLAIMS: [&str; 2] = ["typ", "token_use"];
 
 /// The claims of access tokens and logout tokens that ID tokens do not have.
 const CLAIMS_OF_OTHER_TOKENS: [&str; 3] = ["scope", "scp", "events"];
+
+/// A token with a valid signature and audience that has not expired. [`Person::of_token`] decides whom it logs in.
+pub(super) struct SignedToken {
+    /// The field `typ` of its header.
+    pub(super) media_type: Option<String>,
+    pub(super) claims: Map<String, Value>,
+}
 
 /// How a token has reached this node.
 pub(super) enum Arrival<'a> {

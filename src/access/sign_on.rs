@@ -16,8 +16,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
 use super::discovery::{self, OpenId};
-use super::issuers::SignedToken;
-use super::person::{Arrival, Person};
+use super::person::{Arrival, Person, SignedToken};
 use super::{Access, Client, Login, LoginError};
 use crate::blocking::blocking;
 use crate::documents::claims::TrustedClaims;
