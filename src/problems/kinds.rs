@@ -66,7 +66,7 @@ kinds! {
     UpstreamLimiting = "upstream_limiting",
     /// For ten seconds, a hook could not run or its receiver has not accepted an event; or it is five minutes behind.
     HookFailing = "hook_failing",
-    /// In the last day, a hook has missed events that were older than `history`.
+    /// In the last day, a hook has missed events that were no longer kept.
     HookGap = "hook_gap",
     /// A follower has failed to start or to continue for ten seconds, or is five minutes behind its source.
     FollowBehind = "follow_behind",
