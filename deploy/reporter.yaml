@@ -87,7 +87,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: reporter
-          image: my-images.invalid/flotilla:0.14.0
+          image: my-images.invalid/flotilla:0.15.0
           args: [reporter, run]
           terminationMessagePolicy: FallbackToLogsOnError
           env:

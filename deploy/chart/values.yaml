@@ -3,7 +3,7 @@
 image:
   # The name under which your machines can pull Flotilla's image. Required. It must be in another registry
   repository: ""
-  # Default: the version of the chart. A digest can follow, as in 0.14.0@sha256:…
+  # Default: the version of the chart. A digest can follow, as in 0.15.0@sha256:…
   tag: ""
   # Secrets with the credentials for that registry, as in [{name: my-registry}]
   pullSecrets: []

@@ -393,7 +393,7 @@ spec:
         - name: flotilla
           # `kubectl describe pod` shows why a node did not start.
           terminationMessagePolicy: FallbackToLogsOnError
-          image: flotilla:0.14.0
+          image: flotilla:0.15.0
           args: [serve]
           envFrom:
             - configMapRef:
