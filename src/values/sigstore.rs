@@ -298,6 +298,8 @@ impl Unverified {
                             | CertificateError::Sct(_)
                     )
                     | Error::Timestamp(TimestampError::Invalid(_))
+                    // The root has no log for certificates with this kind of key.
+                    | Error::InvalidTrustRoot(_)
             ),
             claimed: certificate.as_ref().map(|certificate| SigningCertificate::of(certificate).into()),
             ..Self::because(error)

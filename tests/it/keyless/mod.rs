@@ -273,9 +273,13 @@ fn a_signature_of_an_authority_or_a_log_that_the_root_lacks_is_a_problem_at_once
         let mut other_authority = current.clone();
         other_authority["certificateAuthorities"][0]["certChain"] =
             current["timestampAuthorities"][0]["certChain"].clone();
-        let mut other_log = current.clone();
-        other_log["ctlogs"][0] = current["tlogs"][0].clone();
-        for root in [other_authority, other_log] {
+        // The keys of these two logs are of different kinds.
+        let with_log = |number: usize| {
+            let mut root = current.clone();
+            root["ctlogs"][0] = current["tlogs"][number].clone();
+            root
+        };
+        for root in [other_authority, with_log(0), with_log(1)] {
             let mut outdated = signer(ROOT)?;
             outdated["root"] = root.to_string().into();
             cluster.client().apply(&outdated.to_string()).await?;
