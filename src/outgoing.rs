@@ -46,7 +46,7 @@ pub(crate) fn explain(failure: &ConnectionFailure) -> String {
     if *failure == ConnectionFailure::UnknownAuthority && LACKS_AUTHORITIES.load(Ordering::Relaxed) {
         format!(
             "{failure} (this machine has no certificate authorities: for a public one, install the package ca-certificates and \
-             start flotilla again)"
+             start flotilla again; name your own in the document's `ca`, or with --node-ca)"
         )
     } else {
         failure.to_string()

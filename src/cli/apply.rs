@@ -15,6 +15,7 @@ use super::output::{Format, complain, say, say_lines};
 use super::stopped::{decides_on_pods, show_stopped, show_stopped_without};
 use super::{confirm, input, retention};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions};
+use crate::documents::account::is_account;
 use crate::documents::source::{DocumentSource, is_empty_list, without_source};
 use crate::documents::{Document, files, join, parse_stored, removals};
 use crate::values::text;
@@ -238,9 +239,17 @@ impl Apply {
             let diff = TextDiff::from_lines(old.unwrap_or_default(), new);
             say_lines(diff.unified_diff().header(&format!("{name} (in force)"), &format!("{name} (new)")));
         }
-        let removals = old.map(|old| removals::between(old, new)).unwrap_or_default();
+        let removals = match old {
+            // Applying revocations only adds to them.
+            Some(old) if name.kind() != "revocations" => removals::between(old, new),
+            _ => Vec::new(),
+        };
         for removal in &removals {
             complain(format_args!("{name}: this removes or replaces {}", removal.what));
+        }
+        // Only the node knows what has ended. With --prune, its plan has shown that already.
+        if is_account(name) && !self.prune && !self.revive_secrets && (self.diff || !removals.is_empty()) {
+            complain(format_args!("{name}: if this has a password or token that has ended, that part is left out"));
         }
         self.diff || removals.iter().any(|removal| removal.is_protective)
     }

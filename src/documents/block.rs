@@ -226,6 +226,10 @@ pub(crate) fn one_image(text: &str) -> Result<ImageReference, String> {
     let image = ImageReference::parse(text).map_err(|invalid| invalid.to_string())?;
     match text.rsplit('/').next().is_some_and(|last| last.contains(':')) {
         true => Ok(image),
+        false if text.len() >= 12 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+            Err("this looks like the id of an image: name its tag, or the digest that `docker images --digests` shows"
+                .to_owned())
+        }
         false => Err("add a tag or a digest; to stop a whole repository, deny it in a policy".to_owned()),
     }
 }

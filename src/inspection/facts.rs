@@ -223,6 +223,7 @@ impl Inspection {
 
     fn scanned(&self) -> Vec<Fact> {
         let mut facts = Vec::new();
+        let mut has_findings = false;
         for (one, counts) in
             self.valid(AttachmentRole::Scan).filter(|one| one.is_current).filter_map(|one| Some((one, one.findings?)))
         {
@@ -236,6 +237,7 @@ impl Inspection {
                 if counts.each().count() > 2 { format!("{} and more", worst.join(", ")) } else { result.clone() };
             let text = format!("{result}{} ({})", one.suffix(), one.origin());
             let fact = Fact::new("Scanned", text, format!("{brief}{}", one.suffix()), one.assurance());
+            has_findings |= counts.each().next().is_some();
             let is_alarming = counts.critical + counts.high > 0;
             facts.push(Fact { is_alarming, is_undated: one.is_undated, ..fact.at(&one.time) });
         }
@@ -259,9 +261,13 @@ impl Inspection {
             facts.push(Fact::new("Scanned", text, "last scan unusable", Assurance::Missing));
         }
         if let Some(reason) = gap {
-            let (text, brief) =
-                if has_scans { ("there may be more", "scans incomplete") } else { ("unknown", "scan unknown") };
-            facts.push(Fact::new("Scanned", format!("{text}: {reason}"), brief, Assurance::Missing));
+            if has_findings {
+                let text = format!("there may be more: {reason}");
+                facts.push(Fact::new("Scanned", text, "scans incomplete", Assurance::Missing));
+            } else {
+                // First, so that nobody stops reading at "no findings".
+                facts.insert(0, Fact::new("Scanned", format!("unknown: {reason}"), "scan unknown", Assurance::Missing));
+            }
         } else if facts.is_empty() {
             facts.push(Fact::new("Scanned", "unknown: no scan is attached", "not scanned", Assurance::Missing));
         } else if has_scans && !self.unscanned.is_empty() {

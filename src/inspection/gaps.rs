@@ -5,7 +5,6 @@ use flotilla_storage::Digest;
 
 use super::attached_file::ReportList;
 use super::attachments::{Attachments, PlacedFile};
-use crate::image::ShortDigest;
 
 impl Attachments {
     /// Why this list may lack something for one of these platforms, whatever other reports there are.
@@ -30,6 +29,7 @@ impl PlacedFile {
         } else {
             self.file.why_unreadable(list)?
         };
-        Some(format!("the report {} is unreadable, because {reason}", ShortDigest::text_of(&self.file.manifest)))
+        // With the whole digest, by which it can be deleted.
+        Some(format!("the report {} is unreadable, because {reason}", self.file.manifest))
     }
 }

@@ -191,7 +191,7 @@ fn a_clean_scan_does_not_make_up_for_one_that_is_unreadable_or_has_no_time() -> 
             for _ in 0..6 {
                 subject.attest(&it.key, SCAN, &scan(&[], "", 0)).await?;
             }
-            let wanted = ["there may be more: the report", "findings are unknown", "!No findings to show"];
+            let wanted = ["unknown: the report sha256:", "findings are unknown", "!No findings to show"];
             says(it.cluster, &format!("inspect app:{tag} --findings"), &wanted).await?;
             let found = it.client.get(&format!("/api/v1/inspection?image=app:{tag}")).await?.json();
             ensure!(found["unscanned"] == json!(["linux/amd64"]), "{found}");
