@@ -76,14 +76,18 @@ fn images_that_were_pulled_are_kept_and_those_without_a_tag_are_deleted() -> Res
         ensure!(said.contains("\"total\":0"), "pulls are not known for ten years: {said}");
 
         let rule = |keeps: &str| format!("kind: retention\nrules:\n- {{repositories: 'ci/**', {keeps}}}\n");
-        client.apply(&rule("keep_pulled: 1s")).await?;
         client.only(2).manifest("ci/app", "pulled").await?.expect(&[200])?;
-        let (done, said) = retention("run").await?;
-        ensure!(done && said.contains("\"deleted\":0"), "a recent push or pull counts for hours: {said}");
+        client.apply(&rule("keep_pulled: 1s")).await?;
+        // Pulls are recorded late, so one counts for hours. A push only counts for the second.
+        until_ok(SOON, "only the pulled tag is left", async || {
+            let (done, said) = retention("run").await?;
+            let tags = tags_of(&client, "ci/app").await?;
+            ensure!(done && tags == ["pulled"], "{tags:?}: {said}");
+            Ok(())
+        })
+        .await?;
 
         client.apply(&rule("keep_tags: [pulled]")).await?;
-        let (done, said) = retention("run").await?;
-        ensure!(done && said.contains("\"deleted\":2"), "{said}");
         until_ok(SOON, "an image without a tag is deleted", async || {
             client.post("/api/v1/gc/run").await?.expect(&[200])?;
             client.manifest("ci/app", &old.digest).await?.expect(&[404])?;
