@@ -205,7 +205,7 @@ fn a_clean_scan_does_not_make_up_for_one_that_is_unreadable_or_has_no_time() -> 
         let wanted =
             ["1 critical (trivy, attested by scanner), 5h ago", "no findings (trivy, attested by scanner), attached"];
         says(it.cluster, "inspect app:v1", &wanted).await?;
-        contains(&it.client.get("/ui/repositories/app").await?.text(), &["scans incomplete", ", attached"])?;
+        contains(&it.client.get("/ui/repositories/app").await?.text(), &["scan unknown", ", attached"])?;
         it.subject().attest(&it.key, SCAN, &scan(&[], "", 0)).await?;
         says(it.cluster, "inspect app:v1", &["!critical", "!scanner), attached"]).await.map(drop)
     })
