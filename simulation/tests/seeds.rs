@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 /// What the program prints, if no promise is broken.
 fn simulation(arguments: &[&str]) -> Result<String> {
@@ -39,6 +39,17 @@ fn nodes_that_have_moved_serve_before_dns_has_their_addresses() -> Result<()> {
     let moved = history.split_once("sends its log to an IP address").map_or("", |(_, moved)| moved);
     let stale = moved.split_once("== all faults end").map_or("", |(stale, _)| stale);
     ensure!(["n2 applies", "n3 applies", ": done at revision"].iter().all(|text| stale.contains(text)), "{history}");
+    Ok(())
+}
+
+#[test]
+fn a_new_leader_does_not_wait_again_for_the_node_that_has_created_the_cluster() -> Result<()> {
+    let scenario = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/leaders-of-a-cluster-without-an-id.scenario");
+    let history = simulation(&["run", scenario])?;
+    let seconds = |line: Option<&str>| line?.split_whitespace().next()?.parse::<f64>().ok();
+    let named = seconds(history.lines().find(|line| line.contains("belongs to a cluster"))).context("no id")?;
+    let healed = seconds(history.lines().find(|line| line.contains("== all faults end"))).context("no end")?;
+    ensure!(named < healed + 10.0, "{history}");
     Ok(())
 }
 

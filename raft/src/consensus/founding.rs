@@ -26,6 +26,9 @@ const ASK_LIMIT: Duration = Duration::from_secs(2);
 /// How long a new cluster waits for all its nodes to say which levels they support.
 const LEVEL_RAISED_WITHIN: Duration = Duration::from_secs(10);
 
+/// How long a leader waits for that at least. Its pings need that time, however long earlier leaders have waited.
+const LEVEL_WAIT_MIN: Duration = Duration::from_secs(3);
+
 /// The pause between two checks whether the level is raised, or the cluster has an id.
 const LOOK_EACH: Duration = Duration::from_millis(50);
 
@@ -144,11 +147,18 @@ impl Consensus {
     /// Returns once the cluster has an id. Whichever node is the leader of a new cluster gives it one, so that it gets
     /// an id even if the node that created it fails before that.
     pub async fn name_cluster(&self) {
+        // The wait for a node that is lost must not begin again with each new leader.
+        let mut first_leader_seen = None;
         loop {
+            if first_leader_seen.is_none() && self.leader().is_some() {
+                first_leader_seen = Some(Instant::now());
+            }
             match self.inner.registry.cluster_id() {
                 Ok(Some(cluster_id)) => return tracing::info!(%cluster_id, "this node belongs to a cluster"),
                 Ok(None) if self.leader() == Some(self.node_id()) => {
-                    if let Err(problem) = self.propose_id().await {
+                    let waited = first_leader_seen.map_or(Duration::ZERO, |seen| seen.elapsed());
+                    let patience = LEVEL_RAISED_WITHIN.saturating_sub(waited).max(LEVEL_WAIT_MIN);
+                    if let Err(problem) = self.propose_id(patience).await {
                         tracing::debug!(error = %problem, "cannot give the cluster an id yet");
                     }
                 }
@@ -160,9 +170,9 @@ impl Consensus {
     }
 
     /// Raises the level of the state first, so that a new cluster does not begin with an old one.
-    async fn propose_id(&self) -> Result<(), ProposeError> {
+    async fn propose_id(&self, patience: Duration) -> Result<(), ProposeError> {
         let began = Instant::now();
-        while self.level() < self.options().levels.highest && began.elapsed() < LEVEL_RAISED_WITHIN {
+        while self.level() < self.options().levels.highest && began.elapsed() < patience {
             // There is no quorum until the other nodes have answered the first pings.
             let _ = self.upgrade().await;
             tokio::time::sleep(LOOK_EACH).await;
