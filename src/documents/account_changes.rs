@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use flotilla_raft::command::{AccountsChange, DocumentBatch};
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, HeldSecrets, SecretTerms, affects_secrets};
-use flotilla_raft::{Command, Consensus, DocumentChange, DocumentName, Registry, WholeState as _, level};
+use flotilla_raft::{Command, Consensus, DocumentChange, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
 use uuid::Uuid;
@@ -12,6 +12,7 @@ use super::account::{is_account, secrets_in};
 use super::issuer::Issuer;
 use super::revocations::{NO_REVOCATIONS, Revocations, revocations_name};
 use super::secret_history::SecretHistory;
+use super::source::text_in_force;
 use crate::blocking::blocking;
 
 /// A part of a list of records is full once the sum of their [`weight`] reaches this.
@@ -173,10 +174,6 @@ fn ends_tokens(former: Option<&str>, new: Option<&str>) -> bool {
     }
     let Some(Ok(new)) = new.map(Issuer::parse) else { return true };
     new.login.is_none() || former.terms(&[]) != new.terms(&[])
-}
-
-fn text_in_force(registry: &Registry, name: &DocumentName) -> Result<Option<String>, StorageError> {
-    Ok(registry.document_version(name, None)?.and_then(|(_, version)| version.text))
 }
 
 #[cfg(test)]

@@ -226,7 +226,9 @@ pub(crate) fn revocations_name() -> DocumentName {
 /// # Errors
 /// Damaged data.
 pub(crate) fn shown_text(registry: &Registry, stored: Option<String>) -> Result<Option<String>, StorageError> {
-    if !registry.has_adopted_accounts()? {
+    // The rows lack what an unreadable text says, and whoever corrects it needs to see it.
+    let is_unreadable = stored.as_deref().is_some_and(|text| Revocations::parse(text).is_err());
+    if is_unreadable || !registry.has_adopted_accounts()? {
         return Ok(stored);
     }
     let records = registry.ended_records()?;

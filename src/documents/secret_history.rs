@@ -35,10 +35,8 @@ impl SecretHistory {
                 if let Some(time_ms) = login_ended_ms(registry, &name)? {
                     history.records.entry(name.to_string()).or_default().revoked_ms = time_ms;
                 }
-            } else if name.kind() == "revocations"
-                && let Some(text) = registry.document_version(&name, None)?.and_then(|(_, version)| version.text)
-            {
-                revocations = Revocations::parse(&text).unwrap_or_default().records();
+            } else if name.kind() == "revocations" {
+                revocations = readable_revocations(registry, &name)?.records();
             }
         }
         history.complete(revocations);
@@ -100,6 +98,19 @@ fn versions(registry: &Registry, account: &DocumentName) -> Result<Vec<Vec<Accou
         }
     }
     Ok(found)
+}
+
+/// The document `revocations`. If it is unreadable, its newest readable version counts until a corrected one is applied.
+fn readable_revocations(registry: &Registry, name: &DocumentName) -> Result<Revocations, StorageError> {
+    let mut before = None;
+    while let Some((revision, version)) = registry.document_version(name, before)? {
+        let Some(text) = version.text else { break };
+        if let Ok(revocations) = Revocations::parse(&text) {
+            return Ok(revocations);
+        }
+        before = Some(revision);
+    }
+    Ok(Revocations::default())
 }
 
 /// When an issuer was deleted or lost its `login`, in milliseconds since the Unix epoch; `None` if it has one, or never had.

@@ -130,7 +130,8 @@ fn source_of(registry: &Registry, name: &DocumentName) -> Result<Option<String>,
     Ok(text.lines().find_map(|line| line.strip_prefix(&comment)).map(str::to_owned))
 }
 
-fn text_in_force(registry: &Registry, name: &DocumentName) -> Result<Option<String>, StorageError> {
+/// The current text of a document; `None` if it does not exist.
+pub(super) fn text_in_force(registry: &Registry, name: &DocumentName) -> Result<Option<String>, StorageError> {
     Ok(registry.document_version(name, None)?.and_then(|(_, version)| version.text))
 }
 

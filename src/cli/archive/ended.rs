@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, ensure};
 use flotilla_raft::DocumentName;
 use flotilla_raft::secrets::{AccountSecret, has_tokens};
+use reqwest::header::IF_MATCH;
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::layout::{Descriptor, ENDED};
@@ -94,13 +95,16 @@ pub(super) async fn outdated_accounts(
 /// have ended the login of the import itself.
 pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revision: u64) {
     let reason = "the backup says that its password or tokens have ended";
-    match node.send(Method::DELETE, &format!("/api/v1/documents/{account}"), |request| request).await {
+    // An account that has changed since may have a new secret.
+    let unchanged = |request: RequestBuilder| request.header(IF_MATCH, format!("\"{revision}\""));
+    match node.send(Method::DELETE, &format!("/api/v1/documents/{account}"), unchanged).await {
         Ok(_) => complain(format_args!(
             "warning: deleted {account}, because {reason}; `flotilla rollback {account} --to {revision} --revive-secrets` \
              undoes that"
         )),
         Err(error) => complain(format_args!(
-            "warning: {account} can still log in, although {reason}: run `flotilla delete {account}` ({error:#})"
+            "warning: {account} was not deleted, although {reason}: unless it has a new one now, run \
+             `flotilla delete {account}` ({error:#})"
         )),
     }
 }
