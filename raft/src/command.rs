@@ -18,6 +18,7 @@ use crate::cursor::Cursor;
 use crate::level;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
+use crate::records::Referrer;
 use crate::reported::ReportChange;
 use crate::rules::{RuleSet, SpaceRules};
 use crate::secrets::{EndedRecords, HeldSecrets};
@@ -286,6 +287,16 @@ pub struct TagRollback {
     pub condition: Option<Condition>,
     /// The deleted manifests of the image, each before the indexes that list it.
     pub deleted: Vec<Digest>,
+    /// What lists of referrers show for those that were deleted before [`level::UNDO`], when this was not kept.
+    pub referrers: Vec<(Digest, Referrer)>,
+}
+
+impl TagRollback {
+    fn bulk_bytes(&self) -> usize {
+        let annotations = self.referrers.iter().flat_map(|(_, referrer)| &referrer.annotations);
+        let annotation_bytes: usize = annotations.map(|(key, value)| key.len() + value.len()).sum();
+        self.deleted.len() * DIGEST_BYTES + annotation_bytes
+    }
 }
 
 /// One step of a [`Command::Undo`].
@@ -487,7 +498,7 @@ impl Command {
                 _ => 0,
             },
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
-            Self::RollBackTag(rollback) => rollback.deleted.len() * DIGEST_BYTES,
+            Self::RollBackTag(rollback) => rollback.bulk_bytes(),
             Self::ChangeDocuments { changes, .. }
             | Self::ChangeRetention { changes, .. }
             | Self::ChangeDelegated { changes, .. }

@@ -245,6 +245,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
                 digest: digest("m"),
                 condition: Some(Condition::Present),
                 deleted: vec![digest("m")],
+                referrers: Vec::new(),
             })),
         ),
         (

@@ -7,7 +7,9 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use flotilla_raft::command::INLINE_BODY_MAX;
-use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, RepositoryName, Tag, level};
+use flotilla_raft::{
+    Answer, Body, Command, Condition, ManifestPut, ManifestRecord, Referrer, RepositoryName, Tag, level,
+};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -237,6 +239,22 @@ pub(crate) async fn store(
     // Otherwise, the next client would make this node fetch it again.
     oci.consensus.wait_applied(stored.revision, APPLIED_WITHIN).await;
     stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))
+}
+
+/// What a list of referrers shows for a stored manifest, according to its bytes.
+///
+/// # Errors
+/// Those of [`bytes`].
+pub(super) async fn as_referrer(oci: &Oci, digest: &Digest, record: &ManifestRecord) -> Result<Referrer, HttpError> {
+    let bytes = bytes(oci, digest, record).await?;
+    let media_type = Some(record.media_type.clone());
+    let (_, document) = examine(oci, &Reference::Digest(*digest), ManifestSource::Served, media_type, bytes).await?;
+    Ok(Referrer {
+        media_type: document.media_type,
+        size: record.size,
+        artifact_type: document.artifact_type,
+        annotations: document.annotations,
+    })
 }
 
 /// Verifies a manifest of another site, and stores it with the command that `command` makes.

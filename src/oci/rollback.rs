@@ -1,18 +1,23 @@
 //! Points a tag at an earlier image, and brings that image back if it was deleted.
 
 use flotilla_raft::{
-    Command, Condition, FormerManifest, Refusal, Tag, TagChange, TagRollback, UndoAction, UndoStep, level,
+    Command, Condition, FormerManifest, Referrer, Refusal, Tag, TagChange, TagRollback, UndoAction, UndoStep, level,
 };
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
+use super::manifest_document::DESCRIPTORS_MAX;
 use super::manifests::{self, APPLIED_WITHIN, Origin};
 use super::{Oci, past};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::view::Repository;
 
-/// The most manifests that one log entry brings back, because other entries wait while it is applied.
-const ONE_ENTRY: usize = 1000;
+/// The most manifests that a rollback brings back, because other entries wait while it is applied: the largest index with its
+/// entries.
+const MANIFESTS_MAX: usize = DESCRIPTORS_MAX + 1;
+
+/// The most referrers that a rollback reads again. Apply refuses it if it needs more.
+const REFERRERS_MAX: usize = 100;
 
 /// The result of a rollback.
 pub(crate) struct MovedTag {
@@ -48,10 +53,17 @@ pub(crate) async fn roll_back(
         return Err(HttpError::manifest_unknown(digest).revision(oci.consensus.applied_index()));
     }
     let name = repository.name().clone();
-    let fits_one_entry = deleted.len() <= ONE_ENTRY && deleted.iter().all(|(_, former)| former.can_be_listed());
-    let command = if fits_one_entry && oci.consensus.level() >= level::PRECONDITIONS {
+    let command = if oci.consensus.level() >= level::PRECONDITIONS {
+        if deleted.len() > MANIFESTS_MAX {
+            return Err(HttpError::conflict(format!(
+                "this image has {} deleted manifests, and a rollback brings back up to {MANIFESTS_MAX}: \
+                 use `flotilla undo`, or push the image again",
+                deleted.len()
+            )));
+        }
+        let referrers = lost_referrers(oci, &deleted).await?;
         let deleted = deleted.into_iter().map(|(part, _)| part).collect();
-        Command::RollBackTag(Box::new(TagRollback { repository: name, tag, digest, condition, deleted }))
+        Command::RollBackTag(Box::new(TagRollback { repository: name, tag, digest, condition, deleted, referrers }))
     } else {
         if let Some(refusal) = expected_refusal(oci, repository, &tag, digest, condition)? {
             return Err(HttpError::from(refusal).revision(oci.consensus.applied_index()));
@@ -77,8 +89,17 @@ fn deleted_parts(repository: &Repository, image: Digest) -> Result<Vec<(Digest, 
     Ok(parts)
 }
 
-/// Why apply would refuse to move the tag now. If a rollback takes several log entries, only the last one checks this, and by
-/// then the image is back.
+/// The entries in lists of referrers that were not kept when these manifests were deleted.
+async fn lost_referrers(oci: &Oci, deleted: &[(Digest, FormerManifest)]) -> Result<Vec<(Digest, Referrer)>, HttpError> {
+    let mut referrers = Vec::new();
+    for (digest, former) in deleted.iter().filter(|(_, former)| !former.can_be_listed()).take(REFERRERS_MAX) {
+        referrers.push((*digest, manifests::as_referrer(oci, digest, &former.record).await?));
+    }
+    Ok(referrers)
+}
+
+/// Why apply would refuse to move the tag now. Below [`level::PRECONDITIONS`], a rollback takes several log entries. Only the last
+/// one checks this, and by then the image is back.
 fn expected_refusal(
     oci: &Oci,
     repository: &Repository,

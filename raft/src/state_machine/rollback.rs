@@ -16,14 +16,16 @@ pub(super) fn roll_back(state: &mut State<'_>, rollback: &TagRollback) -> Applie
         return Ok(Err(refusal));
     }
     for digest in &rollback.deleted {
-        undo::revive(state, &rollback.repository, digest)?;
+        if let Some(former) = former(state, rollback, digest)? {
+            undo::revive(state, &rollback.repository, digest, former)?;
+        }
     }
     tags::put(state, &rollback.repository, &rollback.tag, &rollback.digest)?;
     Ok(Ok(Outcome::Done))
 }
 
 fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>, StorageError> {
-    let TagRollback { repository, tag, digest, condition, deleted } = rollback;
+    let TagRollback { repository, tag, digest, condition, deleted, .. } = rollback;
     if let Some(refusal) = state.being_deleted(repository)? {
         return Ok(Some(refusal));
     }
@@ -41,7 +43,7 @@ fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>,
         if state.exists(&keys::manifest(repository, part))? {
             continue;
         }
-        let Some(former) = state.get::<FormerManifest>(&keys::former(repository, part))? else {
+        let Some(former) = former(state, rollback, part)? else {
             return Ok(Some(Refusal::ManifestUnknown));
         };
         let exists = |key: &[u8]| Ok(revived.contains(key) || state.exists(key)?);
@@ -64,6 +66,19 @@ fn refusal(state: &State<'_>, rollback: &TagRollback) -> Result<Option<Refusal>,
         return Ok(None);
     }
     sizes::over_quota_after_revival(state, repository, size_bytes(state, &returning)?, tag.companion_of().is_some())
+}
+
+/// A deleted manifest, with its entry among the referrers if only the command has that.
+fn former(state: &State<'_>, rollback: &TagRollback, digest: &Digest) -> Result<Option<FormerManifest>, StorageError> {
+    let Some(mut former) = state.get::<FormerManifest>(&keys::former(&rollback.repository, digest))? else {
+        return Ok(None);
+    };
+    if !former.can_be_listed()
+        && let Some((_, referrer)) = rollback.referrers.iter().find(|(listed, _)| listed == digest)
+    {
+        former.remains.get_or_insert_default().referrer = Some(referrer.clone());
+    }
+    Ok(Some(former))
 }
 
 /// Whether the image was deleted with its whole repository. Only the restore of the repository brings that back.

@@ -20,7 +20,11 @@ pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
             continue;
         }
         match action {
-            UndoAction::Revive(digest) => revive(state, repository, digest)?,
+            UndoAction::Revive(digest) => {
+                if let Some(former) = state.get(&keys::former(repository, digest))? {
+                    revive(state, repository, digest, former)?;
+                }
+            }
             UndoAction::Revert { tag, from, to } => revert(state, repository, tag, *from, *to)?,
             UndoAction::Withdraw(digest) => withdraw(state, repository, digest)?,
             UndoAction::ForgetDeletion(began) => repositories::forget_deletion(state, repository, *began)?,
@@ -30,8 +34,12 @@ pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
 }
 
 /// Brings a deleted manifest back with its blobs, unless there is a [`revival_refusal`].
-pub(super) fn revive(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
-    let Some(former) = state.get::<FormerManifest>(&keys::former(repository, digest))? else { return Ok(()) };
+pub(super) fn revive(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    former: FormerManifest,
+) -> Result<(), StorageError> {
     if revival_refusal(state.rules(), repository, digest, &former, |key| state.exists(key))?.is_some() {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use super::scenario::{command, digest};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{Command, FollowAction, FollowCommand};
 use crate::level::Levels;
-use crate::records::{FormerManifest, TagRecord};
+use crate::records::{FormerManifest, Referrer, TagRecord};
 use crate::rules::Rules;
 use crate::state_machine::{keys, revival_refusal};
 use crate::wire_tests;
@@ -121,6 +121,20 @@ fn a_refused_rollback_brings_nothing_back() {
     assert_eq!(refusal("level 8", "roll-back app v1 old old"), Refusal::ContentMissing(vec![digest("part")]));
     assert_eq!(refusal("level 8", "roll-back app v1 old part"), Refusal::ManifestUnknown);
     assert_eq!(refusal("shelve app; resume app", whole), Refusal::ManifestUnknown);
+}
+
+#[test]
+fn a_referrer_that_was_deleted_before_level_7_returns_with_the_entry_in_the_command() {
+    let mut memory =
+        after("level 6; put app image - -; put app scan v1 - - - image; delete-manifest app scan; level 8");
+    let Command::RollBackTag(mut rollback) = command("roll-back app v1 scan scan") else { unreachable!() };
+    assert_eq!(memory.one(Command::RollBackTag(rollback.clone())).result, Err(Refusal::ReferrerNotKept));
+
+    let referrer = Referrer { media_type: "m".into(), size: 4, artifact_type: None, annotations: Vec::new() };
+    rollback.referrers.push((digest("scan"), referrer.clone()));
+    assert_eq!(memory.one(Command::RollBackTag(rollback)).result, Ok(Outcome::Done));
+    let listed = keys::referrer(&"app".parse().unwrap(), &digest("image"), &digest("scan"));
+    assert_eq!(memory.row(&listed), Some(referrer));
 }
 
 #[test]

@@ -146,6 +146,7 @@ pub(super) fn command(line: &str) -> Command {
             tag: words[2].parse().expect("a tag"),
             digest: digest(words[3]),
             deleted: list(words.get(4)),
+            referrers: Vec::new(),
             condition: condition(words.get(5)),
         })),
         "delete-unneeded" => Command::DeleteUnneededManifest {
