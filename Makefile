@@ -1,13 +1,18 @@
-# The two main commands are `make dev` and `make test`. `make help` lists the others.
+# The main commands are `make dev`, `make test`, `make ci` and `make gate`. `make help` lists the others.
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET_DIR)/release
 
-# Runs a command and prints how long it took.
-timed = @echo '$(1)'; start=$$(date +%s); $(1) && echo "$$(($$(date +%s) - start)) s: $(1)"
+# Runs a command, and notes how long it took under a name.
+TIMES := $(TARGET_DIR)/times
+timed = @echo "$(2)"; mkdir -p $(TARGET_DIR); start=$$(date +%s); $(2) && printf '%5d s  %s\n' $$(($$(date +%s) - start)) '$(1)' | tee -a $(TIMES)
+
+# Tests, lints and `make dev` use the same packages and features, so that nothing is compiled twice.
+WORKSPACE := --workspace --no-default-features --locked
 
 .DEFAULT_GOAL := help
-.PHONY: help dev test unit check tools former setup fix conformance fuzz simulate chaos chaos-kubernetes bench docs image release pictures manifests deploy-check clean
+.PHONY: help dev test ci gate unit check test-with-tools trial tools former setup fix conformance fuzzers fuzz simulation simulate
+.PHONY: chaos chaos-kubernetes bench docs image release pictures manifests deploy-check clean
 # Only one cargo at a time: they share a target directory, and tests start real clusters.
 .NOTPARALLEL:
 
@@ -15,35 +20,61 @@ help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
 dev: ## Build Flotilla and run three nodes on this machine (ARGS='--nodes 5 --port 6000')
-# With the features and the profile of the tests, so `make test` does not compile the dependencies again.
-	cargo build --workspace --bin flotilla --no-default-features --locked
+	cargo build $(WORKSPACE) --bin flotilla
 	@exec $(TARGET_DIR)/debug/flotilla dev $(ARGS)
 
 # Tests often wait for an election or a timeout, so one more thread than processors keeps them busy.
-test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
+test test-with-tools: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
 # The backtrace of an error shows little but the async runtime, and pushes the message out of a shortened log.
 test: export RUST_LIB_BACKTRACE = 0
-test: check tools ## Run all checks and tests, as CI does. Never edits files
+test: ## Run the tests that need only Flotilla. Installs nothing, needs no root and edits no files
 # This also builds the program that the tests start.
-	$(call timed,cargo test --workspace --no-default-features --locked)
+	$(call timed,build the tests,cargo test $(WORKSPACE) --no-run)
+	$(call timed,tests without tools,cargo test $(WORKSPACE) --no-fail-fast)
+ifdef SIGSTORE_CONFORMANCE
+	tests/tools/run-ignored 'needs SIGSTORE_CONFORMANCE'
+endif
+
+ci: ## Run the lints, `make test`, and the tests with real clients, a browser and Kubernetes. Installs these, and needs root
+	@rm -f $(TIMES)
+	$(call timed,install the linters,.ci/linters)
+# The installation mostly waits for the network, and the lints often leave a processor idle.
+	@$(MAKE) tools TOOLS_OPTION=--for-ci & tools=$$!; $(MAKE) check; checked=$$?; wait $$tools && exit $$checked
+	@$(MAKE) test test-with-tools
+	@echo; cat $(TIMES)
+
+gate: ## Run the open steps of the release gate (MINUTES=45, STEPS=core, AFFECTED='backup million')
+	cargo build --package gate --locked
+	@exec $(TARGET_DIR)/debug/gate run $(if $(MINUTES),--minutes $(MINUTES)) $(if $(STEPS),--only $(STEPS)) $(if $(AFFECTED),--affected $(AFFECTED))
 
 unit: ## Run the tests that start no process
-	$(call timed,cargo test --workspace --lib --no-default-features --locked)
+	$(call timed,unit tests,cargo test $(WORKSPACE) --lib)
 
-check: ## Check formatting, licences, lints, the manual and the documentation of the code (the fast part of `make test`)
+check: ## Check formatting, licences, lints, the manual and the documentation of the code (part of `make ci`)
 	.ci/linters
-	cargo fmt --all --check
-	.ci/lint-scripts
-	docs/site/build --optional
+	$(call timed,formatting,cargo fmt --all --check)
+	$(call timed,scripts,.ci/lint-scripts)
+	$(call timed,manual,docs/site/build --optional)
 	PATH="$(abspath $(TARGET_DIR))/tools:$$PATH" cargo deny --locked check licenses bans sources
-	$(call timed,cargo clippy --workspace --all-targets --no-default-features --locked -- -D warnings)
-	$(call timed,RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --document-private-items --no-default-features --locked)
+	$(call timed,clippy,cargo clippy $(WORKSPACE) --all-targets -- -D warnings)
+	$(call timed,documentation of the code,RUSTDOCFLAGS=-Dwarnings cargo doc $(WORKSPACE) --no-deps --document-private-items)
+
+test-with-tools: ## Run the tests that need the programs of `make tools`, or root (part of `make ci`)
+	$(call timed,tests with tools,tests/tools/run-ignored 'needs test tools')
+
+TRIAL ?= $(TARGET_DIR)/flotilla-trial
+
+trial: ## Build an optimized program that is quick to build again after an edit: target/flotilla-trial
+	CARGO_INCREMENTAL=1 cargo build --release --locked --bin flotilla --features '$(FEATURES)'
+# It is not the release build, and may have planted bugs, so nobody must find it in its place.
+	cp --remove-destination $(RELEASE)/flotilla $(TRIAL)
+	rm $(RELEASE)/flotilla
 
 tools: ## Install missing programs that the tests need (NO_INSTALL=1: only report them)
-	$(call timed,.ci/tools)
+	$(call timed,install the test tools,.ci/tools $(TOOLS_OPTION))
 
-former: ## Build release 0.12.1 for the tests of upgrades, which `make chaos` runs
-	tests/tools/build-release 0.12.1 former
+former: ## Build release 0.12.1 for the tests of upgrades
+	tests/tools/build-release 0.12.1
 
 setup: tools
 
@@ -58,89 +89,41 @@ conformance: tools ## Run the official conformance tests: on one node, on three,
 FUZZ_SECONDS ?= 600
 FUZZ_TARGETS ?= $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 
-fuzz: ## Fuzz each parser, or FUZZ_TARGETS, for FUZZ_SECONDS (600). Needs a nightly compiler and cargo-fuzz
+# 0 lets the fuzzer choose.
+FUZZ_SEED ?= 0
+# The parsers are safe Rust, so a sanitizer would only slow them down. fuzz/Cargo.toml has the profile.
+FUZZ_OPTIONS = --dev --sanitizer none --codegen-units 16 --target-dir $(TARGET_DIR)/fuzz
+
+fuzzers: ## Build the fuzzers. Needs cargo-fuzz
+	cargo fuzz build $(FUZZ_OPTIONS)
+
+# Inputs that have failed before run first.
+fuzz: ## Fuzz each parser, or FUZZ_TARGETS, for FUZZ_SECONDS (600). Needs cargo-fuzz
 	@for target in $(FUZZ_TARGETS); do \
-		mkdir -p fuzz/corpus/$$target && cp -n fuzz/seeds/$$target/* fuzz/corpus/$$target/ 2>/dev/null; \
-		cargo +nightly fuzz run --target-dir $(TARGET_DIR)/fuzz $$target -- -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -print_final_stats=1 || exit 1; \
+		mkdir -p fuzz/corpus/$$target && cp -n fuzz/seeds/$$target/* fuzz/artifacts/$$target/* fuzz/corpus/$$target/ 2>/dev/null; \
+		cargo fuzz run $(FUZZ_OPTIONS) $$target -- \
+			-seed=$(FUZZ_SEED) -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -print_final_stats=1 || exit 1; \
 	done
 
-simulate: ## Run clusters in simulated time until a seed fails or you stop it (ARGS='--minutes 60')
 # Optimized, and with openraft's validation of its own state. All other crates are shared with `make test`.
-	cargo build --workspace --bin simulation --no-default-features --locked \
+simulation:
+	cargo build $(WORKSPACE) --bin simulation --features '$(FEATURES)' \
 		--config profile.dev.package.flotilla-raft.opt-level=1 --config profile.dev.package.validit.debug-assertions=true
+
+simulate: simulation ## Run clusters in simulated time until a seed fails or you stop it (ARGS='--minutes 60')
 	$(TARGET_DIR)/debug/simulation search $(ARGS)
 
+chaos: gate ## The same as `make gate`
+
 CHAOS := cargo run --release --locked --package chaos-tests --
-
-chaos: tools former ## Run all fault tests on the release build. Takes about four hours
-# Without --workspace, the program has the features of a release.
-	cargo build --release --locked --bin flotilla
-	tests/tools/build-release 0.11.0 oldest
-	tests/tools/build-release 0.12.0 0.12.0
-	tests/tools/build-release 0.14.0 0.14.0
-	FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla cargo test --workspace --no-default-features --locked --test it -- --ignored --skip conformance::
-	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.14.0/flotilla FLOTILLA_BIN=$(abspath $(RELEASE))/flotilla \
-		cargo test --workspace --no-default-features --locked --test it -- --ignored mixed_releases::
-	$(CHAOS) run --minutes 60
-	$(CHAOS) life --minutes 20 --jobs 3
-	$(CHAOS) life --minutes 10 --nodes 3
-	$(CHAOS) upgrade
-	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/oldest/flotilla $(CHAOS) upgrade
-	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.12.0/flotilla $(CHAOS) upgrade
-	FORMER_RELEASE=$(abspath $(TARGET_DIR))/tools/0.14.0/flotilla $(CHAOS) upgrade
-	$(CHAOS) kill-leader --times 20
-	$(CHAOS) handover --times 20
-	$(CHAOS) kill-all --times 20
-	$(CHAOS) grow
-	$(CHAOS) lost-disk
-	$(CHAOS) zones
-	$(CHAOS) membership
-	$(CHAOS) placement
-	$(CHAOS) peers
-	$(CHAOS) damage
-	$(CHAOS) full-disk
-	$(CHAOS) crash
-	$(CHAOS) million
-	$(CHAOS) backup --images 10000
-	$(CHAOS) catch-up
-	$(CHAOS) big-blob
-	$(CHAOS) big-model
-	$(CHAOS) no-quorum
-	$(CHAOS) clients --count 200
-	$(CHAOS) fairness
-	$(CHAOS) reports
-	$(CHAOS) ci-pushes
-	$(CHAOS) upstreams
-	$(CHAOS) rollout
-	$(CHAOS) rollout --nodes 3 --mib 16
-	$(CHAOS) import
-	$(CHAOS) limited-import
-	$(CHAOS) watch
-	$(CHAOS) races
-	$(CHAOS) garbage
-	$(CHAOS) garbage --kills
-	$(CHAOS) admission --reviews 100000 --kills 10
-	$(CHAOS) signatures
-	$(CHAOS) incident
-	$(CHAOS) second-site
-	$(CHAOS) reporters
-	$(MAKE) chaos-kubernetes
-	$(CHAOS) drill --times 5
-	$(CHAOS) haproxy
-# A program with bugs must not stay where somebody could use it.
-	cargo build --release --locked --workspace --features planted-bugs
-	mv $(RELEASE)/flotilla $(TARGET_DIR)/flotilla-with-bugs
-	$(RELEASE)/simulation planted
-	cargo build --release --locked --bin flotilla
-	$(CHAOS) planted $(TARGET_DIR)/flotilla-with-bugs
-
 SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade 'upgrade --from former' scaling lost-volume drain power-cut \
 	api-server clusters pod-logins backups documents uninstall models manual ipv6 random-user
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 
-chaos-kubernetes: tools former image ## Run the image in a real Kubernetes cluster; part of `make chaos` (SCENARIOS='drain ipv6')
+chaos-kubernetes: tools former image ## Run the image in a real Kubernetes cluster, without a record (SCENARIOS='drain ipv6')
 	cargo build --release --locked --bin flotilla
-	tests/tools/build-release 0.13.0 last
+	tests/tools/build-release 0.13.0
+	tests/tools/build-release previous
 	for scenario in $(SCENARIOS); do $(CHAOS) kubernetes $$scenario --image $(IMAGE) || exit 1; done
 
 bench: ## Show where the benchmarks are documented

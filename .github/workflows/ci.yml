@@ -10,40 +10,75 @@ on:
 permissions:
   contents: read
 
+env:
+  CARGO_INCREMENTAL: 0
+
 jobs:
-  build:
+  # Together, these are `make ci`.
+  test:
+    name: make ${{ matrix.targets }}
+    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - targets: check
+          - targets: test
+          - targets: tools test-with-tools TOOLS_OPTION=--for-ci
+            # These tests start containers and Kubernetes.
+            needs-root: true
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # Tests compare files with those of earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/toolchain
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.targets }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - if: ${{ !matrix.needs-root }}
+        run: make ${{ matrix.targets }}
+      - if: matrix.needs-root
+        run: |
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make ${{ matrix.targets }}
+          sudo chown --recursive "$USER" target ~/.cargo
+
+  record:
+    name: The tag has passed the gate
+    if: github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
         with:
-          # The tests build earlier releases from the history.
-          fetch-depth: 0
           persist-credentials: false
       - name: Compare the tag with the version
-        if: github.ref_type == 'tag'
         run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - uses: mamba-org/setup-micromamba@v2
-      - name: Install Rust
-        run: |
-          rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install "$rust" --profile minimal --component clippy,rustfmt
-          rustup default "$rust"
-      # As root, because the tests start containers and Kubernetes.
-      - name: Test
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - uses: ./.github/actions/toolchain
+      - name: Compare the sources with the record
+        run: cargo run --locked --package gate -- check
+
+  build:
+    needs: [test, record]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The package of an earlier release is built from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/toolchain
       - name: Build the release and the manual
-        if: github.ref_type == 'tag'
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make release docs
         env:
           MDBOOK_OUTPUT__HTML__GIT_REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
           MDBOOK_OUTPUT__HTML__SITE_URL: /${{ github.event.repository.name }}/
       - uses: actions/upload-artifact@v4
-        if: github.ref_type == 'tag'
         with:
           name: release-files
           path: target/release-files
       - uses: actions/upload-pages-artifact@v3
-        if: github.ref_type == 'tag'
         with:
           path: target/site
 

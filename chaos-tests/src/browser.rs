@@ -1,16 +1,14 @@
 //! Chromium, driven through chromedriver.
 
-use std::env;
 use std::process::Command;
 
-use anyhow::ensure;
 use serde_json::json;
 use thirtyfour::{Capabilities, ChromiumLikeCapabilities as _, DesiredCapabilities, WebDriver};
 
 use crate::fixture::SOON;
-use crate::ports;
 use crate::process::Process;
 use crate::wait::until_ok;
+use crate::{ports, tools};
 
 const PROGRAM: &str = "chromedriver";
 
@@ -21,17 +19,13 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Starts it. Returns `None` if it is not installed, which is an error in CI.
-    pub(crate) fn start() -> anyhow::Result<Option<Self>> {
-        if Command::new(PROGRAM).arg("--version").output().is_err() {
-            ensure!(env::var_os("CI").is_none(), "{PROGRAM} is missing, and in CI no test may be skipped");
-            println!("skipped: {PROGRAM} is missing");
-            return Ok(None);
-        }
+    /// Starts it.
+    pub(crate) fn start() -> anyhow::Result<Self> {
+        tools::require(&[PROGRAM])?;
         let port = ports::free(1)?[0];
         let mut command = Command::new(PROGRAM);
         command.arg(format!("--port={port}")).arg("--silent");
-        Ok(Some(Self { port, _process: Process::start(command)? }))
+        Ok(Self { port, _process: Process::start(command)? })
     }
 
     /// Opens a window of this width in pixels, without cookies.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use chaos_tests::life::{LifeOptions, life};
-use chaos_tests::scenarios::{self, AdmissionSize, CatchUp, KubernetesChoice, RolloutOptions};
+use chaos_tests::scenarios::{self, AdmissionSize, CatchUp, KubernetesChoice, PlantedPart, RolloutOptions};
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
@@ -121,8 +121,12 @@ enum Scenario {
         /// That program, or a script that runs it with an emulator.
         program: PathBuf,
     },
-    /// Upgrades five nodes of the last release one by one under load, and back again: no pull fails, no push is lost.
-    Upgrade,
+    /// Upgrades five nodes of an earlier release one by one under load, and back again: no pull fails, no push is lost.
+    Upgrade {
+        /// Its version. Default: the previous release in releases.toml.
+        #[arg(long, value_name = "VERSION")]
+        from: Option<String>,
+    },
     /// Compares the results of `flotilla drill` with those of an independent client.
     Drill {
         #[arg(long, default_value_t = 5)]
@@ -147,6 +151,9 @@ enum Scenario {
     Planted {
         /// The program, built with `--features planted-bugs`.
         program: PathBuf,
+        /// Only plant some of the bugs.
+        #[arg(long)]
+        only: Option<PlantedPart>,
     },
     /// Something else fills the disks to the last byte: pulls continue, and pushes do once there is space.
     FullDisk,
@@ -295,12 +302,12 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Kubernetes(choice) => scenarios::kubernetes(choice, seed).await,
         Scenario::Signatures { images } => scenarios::signatures(images).await,
         Scenario::Mixed { program } => scenarios::mixed(&program, seed).await,
-        Scenario::Upgrade => scenarios::upgrade(seed).await,
+        Scenario::Upgrade { from } => scenarios::upgrade(from.as_deref(), seed).await,
         Scenario::Drill { times } => scenarios::drill(times, seed).await,
         Scenario::Haproxy { times } => scenarios::haproxy(times, seed).await,
         Scenario::Damage => scenarios::damage::damage().await,
         Scenario::Crash { times, other } => scenarios::crash(times, other, seed).await,
-        Scenario::Planted { program } => scenarios::planted(&program, seed).await,
+        Scenario::Planted { program, only } => scenarios::planted(&program, only, seed).await,
         Scenario::FullDisk => scenarios::full_disk(seed).await,
         Scenario::Membership => scenarios::membership::membership().await,
         Scenario::Peers => scenarios::peers::peers().await,

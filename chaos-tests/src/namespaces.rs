@@ -8,21 +8,18 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::process;
+use crate::{process, tools};
 
-/// Whether this process may make namespaces; says aloud why not.
+/// Checks that this process may make namespaces.
 ///
 /// # Errors
-/// It may not, in CI, where nothing is skipped.
-pub fn allowed() -> anyhow::Result<bool> {
+/// It may not.
+pub fn require() -> anyhow::Result<()> {
+    tools::require(&["unshare"])?;
     let is_root = fs::metadata("/proc/self").is_ok_and(|owner| owner.uid() == 0);
-    let made = || Command::new("unshare").args(["--net", "--mount", "--uts", "true"]).output();
-    if is_root && made().is_ok_and(|output| output.status.success()) {
-        return Ok(true);
-    }
-    ensure!(std::env::var_os("CI").is_none(), "in CI nothing is skipped; root is needed for network namespaces");
-    println!("skipped: network namespaces need root");
-    Ok(false)
+    let made = Command::new("unshare").args(["--net", "--mount", "--uts", "true"]).output().context("unshare")?;
+    ensure!(is_root && made.status.success(), "this test needs root, for namespaces of its own");
+    Ok(())
 }
 
 /// Runs a program in a network and a mount namespace of its own, and passes on what it prints.

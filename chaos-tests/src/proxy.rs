@@ -46,17 +46,17 @@ impl Proxy {
         Options { auth: true, ..Options::with_args(["--trusted-proxies", "127.0.0.1"]) }
     }
 
-    /// Starts the proxy in front of three nodes, and waits until it serves. `None` if the program is not installed.
+    /// Starts the proxy in front of three nodes, and waits until it serves.
     ///
     /// # Errors
     /// The manual lacks the example or one of its addresses, or the proxy does not work with it.
-    pub async fn start(product: Product, cluster: &Cluster) -> Result<Option<Self>> {
+    pub async fn start(product: Product, cluster: &Cluster) -> Result<Self> {
         let (name, configure): (_, fn(&Site, &mut Command) -> Result<PathBuf>) = match product {
             Product::HaProxy => ("haproxy", haproxy),
             Product::Nginx => ("nginx", nginx),
             Product::Caddy => ("caddy", caddy),
         };
-        let Some([program]) = tools::find([name])? else { return Ok(None) };
+        let [program] = tools::find([name])?;
         let site = Site {
             folder: cluster.folder().join(name),
             host: format!("127.0.0.1:{}", ports::free(1)?[0]),
@@ -72,7 +72,7 @@ impl Proxy {
         let serves = async || Ok(proxy.client()?.get("/readyz").await?.expect(&[200])?);
         let ready = until_ok(READY_WITHIN, &format!("{name} serves"), serves).await;
         ready.with_context(|| fs::read_to_string(&log).unwrap_or_default())?;
-        Ok(Some(proxy))
+        Ok(proxy)
     }
 
     /// The URL that clients use.

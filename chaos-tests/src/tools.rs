@@ -1,49 +1,111 @@
-//! Programs that tests use: `make tools` installs them.
+//! Programs that tests use: `make tools` installs them. A test whose program is missing fails.
 
 use std::env;
+use std::fs;
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+use serde::Deserialize;
 
-/// The folder that `make tools` fills: it lies beside the folders of cargo's profiles. `None` before the first `make tools`.
-#[must_use]
-pub fn folder() -> Option<PathBuf> {
-    let here = env::current_exe().ok()?;
-    here.ancestors().map(|folder| folder.join("tools")).find(|tools| tools.is_dir())
-}
+/// Debian keeps dockerd where the `PATH` of a plain user does not look.
+const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin";
 
-/// Where the programs are; `None`, said aloud, where one is absent: the test that needs it is skipped then.
+/// The folder that `make tools` fills: it lies beside the folders of cargo's profiles.
 ///
 /// # Errors
-/// One is absent in CI, where nothing is skipped.
-pub fn find<const N: usize>(names: [&str; N]) -> anyhow::Result<Option<[PathBuf; N]>> {
-    let folder = folder().unwrap_or_default();
+/// There is none, or this test belongs to `make test`, which installs nothing.
+pub fn folder() -> anyhow::Result<PathBuf> {
+    // `tests/tools/run-test` sets this.
+    ensure!(
+        env::var_os("WITHOUT_TEST_TOOLS").is_none(),
+        "`make test` has no outside programs: mark this test with #[ignore = \"needs test tools\"]"
+    );
+    let here = env::current_exe().context("where this program lies")?;
+    let found = here.ancestors().map(|folder| folder.join("tools")).find(|tools| tools.is_dir());
+    found.context("the test tools are missing: run `make tools`")
+}
+
+/// Where these programs of the [`folder`] are. An absolute path names a file elsewhere.
+///
+/// # Errors
+/// One is missing.
+pub fn find<const N: usize>(names: [&str; N]) -> anyhow::Result<[PathBuf; N]> {
+    let folder = folder()?;
     let programs = names.map(|name| folder.join(name));
-    let Some(absent) = programs.iter().find(|program| !program.is_file()) else { return Ok(Some(programs)) };
-    ensure!(env::var_os("CI").is_none(), "in CI nothing is skipped; absent: {} (`make tools`)", absent.display());
-    println!("{} is absent, so what needs it is skipped; `make tools` installs it", absent.display());
-    Ok(None)
-}
-
-/// The program of an earlier release: `$FORMER_RELEASE`, else that of 0.12.1.
-///
-/// # Errors
-/// `make former` has not built it.
-pub fn former() -> anyhow::Result<PathBuf> {
-    if let Some(named) = env::var_os("FORMER_RELEASE") {
-        return Ok(PathBuf::from(named));
+    for program in &programs {
+        ensure!(program.is_file(), "{} is missing: run `make tools`", program.display());
     }
-    let program = folder().unwrap_or_default().join("former/flotilla");
-    ensure!(program.is_file(), "release 0.12.1 is absent: run `make former`");
-    Ok(program)
+    Ok(programs)
 }
 
-/// The program of release 0.11.0, the oldest one whose options and documents must keep working.
+/// A value for `PATH` that includes all test tools.
 ///
 /// # Errors
-/// `make chaos` has not built it.
-pub fn oldest() -> anyhow::Result<PathBuf> {
-    let program = folder().unwrap_or_default().join("oldest/flotilla");
-    ensure!(program.is_file(), "release 0.11.0 is absent: run `tests/tools/build-release 0.11.0 oldest`");
-    Ok(program)
+/// Those of [`folder`].
+pub fn search_path() -> anyhow::Result<String> {
+    let inherited = env::var("PATH").unwrap_or_default();
+    Ok(format!("{inherited}:{SYSTEM_PATH}:{}", folder()?.display()))
+}
+
+/// Checks that these programs are on the [`search_path`].
+///
+/// # Errors
+/// One is missing.
+pub fn require(names: &[&str]) -> anyhow::Result<()> {
+    let path = search_path()?;
+    for name in names {
+        let is_installed = env::split_paths(&path).any(|folder| folder.join(name).is_file());
+        ensure!(is_installed, "{name} is missing: run `make tools`");
+    }
+    Ok(())
+}
+
+/// The folder with the program and the chart of a release in `releases.toml`.
+///
+/// # Errors
+/// It has not been built.
+pub fn release_folder(version: &str) -> anyhow::Result<PathBuf> {
+    let folder = folder()?.join(version);
+    ensure!(folder.is_dir(), "release {version} is missing: run `tests/tools/build-release {version}`");
+    Ok(folder)
+}
+
+/// The program of a release. A test of an old level names the release that it needs.
+///
+/// # Errors
+/// It has not been built.
+pub fn release(version: &str) -> anyhow::Result<PathBuf> {
+    Ok(release_folder(version)?.join("flotilla"))
+}
+
+/// The program that upgrades start from: `$FORMER_RELEASE`, else that of the [`previous_version`].
+///
+/// # Errors
+/// It has not been built.
+pub fn previous_release() -> anyhow::Result<PathBuf> {
+    match env::var_os("FORMER_RELEASE") {
+        Some(named) => Ok(PathBuf::from(named)),
+        None => release(&previous_version()?),
+    }
+}
+
+/// The newest entry of `releases.toml` before the version of these sources.
+///
+/// # Errors
+/// The file is unreadable.
+pub fn previous_version() -> anyhow::Result<String> {
+    #[derive(Deserialize)]
+    struct Releases {
+        release: Vec<Release>,
+    }
+
+    #[derive(Deserialize)]
+    struct Release {
+        version: String,
+    }
+
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../releases.toml");
+    let releases: Releases = toml::from_str(&fs::read_to_string(path).context(path)?).context(path)?;
+    let versions = releases.release.into_iter().map(|release| release.version);
+    versions.take_while(|version| version != env!("CARGO_PKG_VERSION")).last().context("there is no earlier release")
 }

@@ -31,6 +31,9 @@ pub(crate) struct Search {
     /// Stop after this many seeds
     #[arg(long)]
     seeds: Option<u64>,
+    /// Leave this seed out
+    #[arg(long, value_name = "SEED")]
+    skip: Vec<u64>,
     /// Stop after this many minutes
     #[arg(long)]
     minutes: Option<u64>,
@@ -62,7 +65,8 @@ impl Search {
             let (results, finished) = mpsc::sync_channel(0);
             for results in vec![results; std::thread::available_parallelism().map_or(1, usize::from)] {
                 scope.spawn(move || {
-                    std::iter::from_fn(next_seed).try_for_each(|seed| results.send((seed, self.one(seed))).ok())
+                    let mut seeds = std::iter::from_fn(next_seed).filter(|seed| !self.skip.contains(seed));
+                    seeds.try_for_each(|seed| results.send((seed, self.one(seed))).ok())
                 });
             }
             for (seed, summary) in finished {

@@ -62,8 +62,9 @@ fn findings(report: &Report) -> Vec<Vulnerability<'_>> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn one_scan_gives_the_same_tables_in_each_of_trivys_formats() {
-    let Some([trivy]) = chaos_tests::tools::find(["trivy"]).unwrap() else { return };
+    let [trivy] = chaos_tests::tools::find(["trivy"]).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let scan = scan().to_string();
     std::fs::write(folder.path().join("scan.json"), &scan).unwrap();

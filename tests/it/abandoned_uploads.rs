@@ -100,10 +100,9 @@ fn abandoned_uploads_do_not_use_up_the_open_files() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn abandoned_uploads_do_not_keep_the_disk_full() -> Result<()> {
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    namespaces::require()?;
     let folder = tempfile::tempdir()?;
     let options = Options { nodes: 1, ..Options::with_args(["--min-free", "112MiB", "--body-timeout", "1s"]) };
     on_cluster_with(options, async |cluster| {

@@ -116,6 +116,7 @@ fn copy_of(cluster: &mut Cluster, original: usize) -> Result<usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_node_grows_to_three_with_one_restart_and_then_all_move_at_once() -> Result<()> {
     with_logins(1, async |cluster| {
         let mut user = User::of(cluster).await?;

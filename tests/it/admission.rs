@@ -110,6 +110,7 @@ fn pods_are_judged_and_pinned_by_every_node() -> Result<()> {
 
 /// The same holds for the authority of the callers.
 #[test]
+#[ignore = "slow"]
 fn certificates_that_change_on_disk_serve_new_connections() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let caller = Files::make(&folder.path().join("caller"))?;
@@ -278,6 +279,7 @@ fn policies_are_explained_and_tested_on_the_command_line() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_has_not_caught_up_leaves_the_decision_to_the_failure_policy() -> Result<()> {
     with_webhooks(&[], async |cluster, api_server| {
         without_two(cluster, api_server).await?;

@@ -90,6 +90,7 @@ fn the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> Resu
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_clients_push_the_same_blob_at_the_same_moment() -> Result<()> {
     on_own_cluster(async |cluster| {
         const CLIENTS: usize = 8;

@@ -9,8 +9,8 @@ use toml::{Table, Value};
 
 const OURS: [&str; 4] = ["flotilla", "flotilla-raft", "flotilla-storage", "chaos-tests"];
 
-const SOURCES: [&str; 7] =
-    ["src", "raft/src", "storage/src", "client/src", "chaos-tests/src", "simulation/src", "benches/src"];
+const SOURCES: [&str; 8] =
+    ["src", "gate/src", "raft/src", "storage/src", "client/src", "chaos-tests/src", "simulation/src", "benches/src"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

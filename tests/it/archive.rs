@@ -116,7 +116,7 @@ fn an_import_brings_back_a_lost_blob_and_only_counts_its_image() -> Result<()> {
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn a_later_export_only_writes_what_is_new_and_keeps_local_changes() -> Result<()> {
     on_two_clusters(async |source, target, archive| {
         let client = source.client();
@@ -197,6 +197,7 @@ fn a_later_export_only_writes_what_is_new_and_keeps_local_changes() -> Result<()
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn other_tools_read_an_archive_and_other_layouts_are_imported() -> Result<()> {
     on_two_clusters(async |source, target, archive| {
         let image = Image::random(&mut rand::rng(), &[MIB]);
@@ -207,10 +208,7 @@ fn other_tools_read_an_archive_and_other_layouts_are_imported() -> Result<()> {
         let (from, to) = (format!("oci:{archive}:library/app:v1"), format!("oci:{layout}:v1"));
         let copy =
             Command::new("skopeo").args(["--insecure-policy", "copy", "--preserve-digests", &from, &to]).output().await;
-        let Ok(copy) = copy else {
-            ensure!(std::env::var_os("CI").is_none(), "skopeo is missing");
-            return Ok(());
-        };
+        let copy = copy.context("skopeo")?;
         ensure!(copy.status.success(), "{}", String::from_utf8_lossy(&copy.stderr));
         let (done, said) = import(target, &[&layout]).await?;
         ensure!(!done && said.contains("--into"), "{said}");
@@ -307,8 +305,9 @@ fn an_import_only_widens_blocks() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn a_registry_is_restored_from_a_bucket() -> Result<()> {
-    let Some([program]) = tools::find(["python/bin/moto_server"])? else { return Ok(()) };
+    let [program] = tools::find(["python/bin/moto_server"])?;
     on_two_clusters(async |source, target, _| {
         let port = ports::free(1)?[0].to_string();
         let mut command = std::process::Command::new(&program);
@@ -358,7 +357,7 @@ async fn delete_expired_tags(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn retention_keeps_the_newest_releases_after_a_restore() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         for release in ["1.8.0", "1.9.0", "1.10.0", "1.11.0", "1.12.0"] {

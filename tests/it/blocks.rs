@@ -40,6 +40,7 @@ enum Attempt {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_node_serves_or_admits_a_blocked_image_in_any_form_although_the_leader_is_killed() -> Result<()> {
     on_registries_with(Options { webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
         let (client, api_server) = (cluster.client(), cluster.api_server()?);
@@ -310,9 +311,9 @@ fn a_tag_whose_upstream_is_away_is_denied_by_name_and_the_command_says_so() -> R
 }
 
 #[test]
-#[ignore = "needs release 0.11.0, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn blocks_and_signers_are_refused_while_a_node_runs_release_0_11() -> Result<()> {
-    let former = tools::oldest()?;
+    let former = tools::release("0.11.0")?;
     on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {
         push_small(cluster, "app", "v1").await?;
         let upgrade = async |number: usize| {
@@ -363,9 +364,9 @@ fn accounts_leave_room_for_blocks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn a_block_that_finds_no_room_during_an_upgrade_is_told_to_complete_it() -> Result<()> {
-    let former = tools::former()?;
+    let former = tools::release("0.12.1")?;
     on_cluster_with(Options { nodes: 1, binary: Some(former), ..Options::default() }, async |cluster| {
         push_small(cluster, "app", "v1").await?;
         use_up_documents(&cluster.client()).await?;
@@ -453,9 +454,9 @@ fn the_export_of_a_repository_has_a_blocked_image_that_was_deleted_before() -> R
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn a_node_of_the_former_release_follows_the_block_of_a_digest_alone() -> Result<()> {
-    let former = tools::former()?;
+    let former = tools::release("0.12.1")?;
     on_cluster_with(Options { binary: Some(former), ..Options::default() }, async |cluster| {
         let (image, _) = push_small(cluster, "app", "v1").await?;
         cluster.node(0).stop().await?;

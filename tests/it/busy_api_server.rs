@@ -80,9 +80,9 @@ async fn forward(busy: Data<Busy>, request: HttpRequest) -> HttpResponse {
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn callers_share_a_walk_that_survives_delays_and_limits_and_no_pull_depends_on_it() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
     let (faults, seen, gate) = Default::default();
     let busy = Arc::new(Busy { api_server: kubernetes.client(), faults, seen, gate });

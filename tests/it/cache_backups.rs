@@ -197,9 +197,9 @@ fn a_backup_that_does_not_record_what_the_cache_held_is_restored() -> Result<()>
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn a_cache_that_was_exported_from_an_older_node_can_be_evicted_after_its_restore() -> Result<()> {
-    let former = chaos_tests::tools::former()?;
+    let former = chaos_tests::tools::release("0.12.1")?;
     on_registries_with(Options { binary: Some(former), ..single() }, async |origin, proxy, cluster| {
         let (origin, client) = (origin.client(), cluster.client());
         let (own, _) = push_small(cluster, "hub/own", "v1").await?;

@@ -6,16 +6,19 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Reply};
 use chaos_tests::cluster::{Options, binary};
-use chaos_tests::image::{OCI_MANIFEST, sha256};
+use chaos_tests::image::{OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::tools;
+use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt as _;
 
 use crate::fixture::{SOON, ZEROS, each, has, is_error, on_cluster, on_cluster_with, on_own_cluster, want};
 
+const EXAMPLE: &str = "application/vnd.example";
+
 /// Manifests that name nothing are the cheapest content.
 fn manifest(name: &str) -> Bytes {
-    json!({"schemaVersion": 2, "mediaType": "application/vnd.example", "name": name}).to_string().into()
+    json!({"schemaVersion": 2, "mediaType": EXAMPLE, "name": name}).to_string().into()
 }
 
 async fn put(
@@ -25,7 +28,7 @@ async fn put(
     name: &str,
     headers: &[(&str, &str)],
 ) -> Result<Reply> {
-    let mut all = vec![("content-type", "application/vnd.example")];
+    let mut all = vec![("content-type", EXAMPLE)];
     all.extend(headers);
     Ok(client.send(Method::PUT, &format!("/v2/{repository}/manifests/{reference}"), &all, manifest(name)).await?)
 }
@@ -114,8 +117,8 @@ fn the_past_of_a_tag_can_be_read_and_brought_back() -> Result<()> {
 
 /// Rolls a tag back to a deleted manifest: with a wrong condition, while the tag is immutable, and at last with success.
 async fn check_refused_rollbacks(client: &Client) -> Result<()> {
-    let first = revision(&client.put_manifest("app", "v1", "application/vnd.example", manifest("one")).await?)?;
-    client.put_manifest("app", "v1", "application/vnd.example", manifest("two")).await?.expect(&[201])?;
+    let first = revision(&client.put_manifest("app", "v1", EXAMPLE, manifest("one")).await?)?;
+    client.put_manifest("app", "v1", EXAMPLE, manifest("two")).await?.expect(&[201])?;
     let deleted = format!("/v2/app/manifests/{}", sha256(&manifest("one")));
     client.delete(&deleted).await?.expect(&[202])?;
     let path = "/api/v1/repositories/app/tags/v1/rollback";
@@ -140,9 +143,9 @@ fn a_refused_rollback_leaves_a_deleted_image_deleted() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn a_refused_rollback_leaves_a_deleted_image_deleted_during_an_upgrade() -> Result<()> {
-    let former = tools::former()?;
+    let former = tools::release("0.12.1")?;
     on_cluster_with(Options { nodes: 1, binary: Some(former), ..Options::default() }, async |cluster| {
         cluster.node(0).stop().await?;
         cluster.node(0).set_program(&binary()?);
@@ -151,6 +154,39 @@ fn a_refused_rollback_leaves_a_deleted_image_deleted_during_an_upgrade() -> Resu
         check_refused_rollbacks(&cluster.client()).await?;
         let level = cluster.client().get("/api/v1/cluster").await?.json()["level"].as_u64().context("a level")?;
         ensure!(level < u64::from(flotilla_raft::level::PRECONDITIONS), "the upgrade has completed too early");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rollback_of_a_large_index_is_one_change_and_needs_room_in_the_quota() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let parts = Vec::from_iter((0..1200).map(|number| manifest(&number.to_string())));
+        for some in parts.chunks(20) {
+            let push = async |part: &Bytes| client.put_manifest("app", &sha256(part), EXAMPLE, part.clone()).await;
+            try_join_all(some.iter().map(push)).await?;
+        }
+        let entries = Vec::from_iter(parts.iter().map(|part| descriptor(EXAMPLE, part)));
+        let index = Bytes::from(json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}).to_string());
+        let pushed = revision(&client.put_manifest("app", "v1", OCI_INDEX, index.clone()).await?.expect(&[201])?)?;
+        let path_of = |manifest: &Bytes| format!("/v2/app/manifests/{}", sha256(manifest));
+        client.delete(&path_of(&index)).await?.expect(&[202])?;
+        for some in parts.chunks(20) {
+            try_join_all(some.iter().map(async |part| client.delete(&path_of(part)).await?.expect(&[202]))).await?;
+        }
+
+        let path = "/api/v1/repositories/app/tags/v1/rollback";
+        let body = json!({ "revision": pushed }).to_string();
+        client.apply("{kind: retention, quotas: [{repositories: app, limit: 100KiB}]}").await?;
+        want(&client, Method::POST, path, &[], body.clone(), &[403]).await?;
+        client.get(&path_of(&parts[0])).await?.expect(&[404])?;
+        client.apply("{kind: retention}").await?;
+        want(&client, Method::POST, path, &[], body, &[200]).await?;
+        for manifest in [&index, &parts[0], &parts[1199]] {
+            client.get(&path_of(manifest)).await?.expect(&[200])?;
+        }
         Ok(())
     })
 }

@@ -90,6 +90,7 @@ impl Person {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn a_login_is_remembered_and_shared_with_docker() -> Result<()> {
     RUNTIME.block_on(async {
         let cluster = Cluster::launch(&Options { nodes: 1, auth: true, ..Options::with_args(["--tls-enabled=true"]) })?;

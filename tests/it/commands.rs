@@ -38,6 +38,7 @@ async fn page(client: &Client, path: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn accounts_and_quotas_are_listed_and_logins_leave_no_refusals() -> Result<()> {
     on_cluster_with(Options { nodes: 1, auth: true, ..Options::default() }, async |cluster| {
         let probe = cluster.client().get("/startupz").await?;

@@ -27,8 +27,9 @@ const PATIENCE: Duration = Duration::from_secs(300);
 const KILLED_AFTER: Duration = Duration::from_secs(1);
 
 #[test]
+#[ignore = "needs test tools"]
 fn the_official_conformance_program_passes_as_it_comes() -> Result<()> {
-    let Some([program]) = tools::find(["conformance"])? else { return Ok(()) };
+    let [program] = tools::find(["conformance"])?;
     on_cluster_with(Options { nodes: 1, auth: true, ..Options::default() }, async |cluster| {
         let password = add(cluster, &["user", "add", "conformance", "--admin"]).await?;
         let login = [("OCI_USERNAME", "conformance"), ("OCI_PASSWORD", &password)];
@@ -40,8 +41,9 @@ fn the_official_conformance_program_passes_as_it_comes() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn the_official_conformance_program_passes_with_everything_on_on_one_node_and_over_all() -> Result<()> {
-    let Some([program]) = tools::find(["conformance"])? else { return Ok(()) };
+    let [program] = tools::find(["conformance"])?;
     on_own_cluster(async |cluster| {
         allow_sparse_images(cluster).await?;
         let balancer = Balancer::start(&cluster.urls()).await?;
@@ -54,12 +56,12 @@ fn the_official_conformance_program_passes_with_everything_on_on_one_node_and_ov
     })
 }
 
-/// `make conformance`. The clients' requests go to the nodes that do not lead, each to the next: a request or an upload
+/// The clients' requests go to the nodes that do not lead, each to the next: a request or an upload
 /// session that is on the dying node itself dies with it, and this program tries nothing twice.
 #[test]
-#[ignore = "`make conformance` runs it"]
+#[ignore = "conformance under failures"]
 fn the_official_conformance_program_passes_while_the_leader_is_killed() -> Result<()> {
-    let Some([program]) = tools::find(["conformance"])? else { return Ok(()) };
+    let [program] = tools::find(["conformance"])?;
     on_own_cluster(async |cluster| {
         allow_sparse_images(cluster).await?;
         let leader = cluster.leader().await?;

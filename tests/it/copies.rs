@@ -49,6 +49,7 @@ impl Upload {
 
 /// The steps share a cluster, because starting one takes longer than all of them.
 #[test]
+#[ignore = "slow"]
 fn every_upload_gets_its_copies_whatever_happens_to_its_chain() -> Result<()> {
     // No copy is given up for its silence while this test runs.
     on_cluster_with(Options::with_args(["--body-timeout", "10m"]), async |cluster| {

@@ -31,12 +31,10 @@ const LAYOUTS: [(&str, usize, &str, &str, &str); 11] = [
 ];
 
 #[test]
+#[ignore = "needs test tools"]
 fn pods_are_admitted_by_the_signatures_of_cosign_2_and_3_on_every_node() -> Result<()> {
-    let Some([two, three, etcd, api_server, kubectl]) =
-        tools::find(["cosign2", "cosign", "etcd", "kube-apiserver", "kubectl"])?
-    else {
-        return Ok(());
-    };
+    let [two, three, etcd, api_server, kubectl] =
+        tools::find(["cosign2", "cosign", "etcd", "kube-apiserver", "kubectl"])?;
     on_registries_with(Options { webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
         let (kubernetes, folder) = (Kubernetes::start([etcd, api_server, kubectl]).await?, tempfile::tempdir()?);
         let cosign = Cosign { programs: [two, three], folder: folder.path() };

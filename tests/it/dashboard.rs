@@ -26,8 +26,9 @@ fn queries() -> Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn every_query_of_the_dashboard_finds_numbers() -> Result<()> {
-    let Some([prometheus]) = tools::find(["prometheus"])? else { return Ok(()) };
+    let [prometheus] = tools::find(["prometheus"])?;
     // A certificate without effect is a problem, so that this panel has something to show.
     let options = Options { webhooks: true, ..Options::with_args(["--tls-cert", "unused", "--tls-key", "unused"]) };
     on_cluster_with(options, async |cluster| {

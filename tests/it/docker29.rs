@@ -36,8 +36,9 @@ fn index(image: &Image, attestation: &Image) -> Bytes {
 }
 
 #[test]
+#[ignore = "slow"]
 fn docker_pushes_pulls_and_gets_what_only_the_kubelet_pulled_while_the_upstream_is_down() -> Result<()> {
-    let Some([program]) = tools::find(["docker29"])? else { return Ok(()) };
+    let [program] = tools::find(["docker29"])?;
     on_registries(async |origin, proxy, target| {
         let config = json!({"created": "2020-01-02T03:04:05Z", "rootfs": {"diff_ids": [sha256(b"")]}});
         let image = Image::of(config.to_string().into(), vec![random_bytes(&mut rand::rng(), 20_000)]);

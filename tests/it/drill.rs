@@ -25,6 +25,7 @@ async fn drill(url: &str, arguments: &[&str], status: i32) -> Result<[String; 2]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_crash_of_the_leader_is_rehearsed_and_judged_by_the_objectives() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut dev = Dev::start(folder.path(), free_base()?)?;
@@ -70,7 +71,7 @@ async fn nothing_left(clients: &[Client], run: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn a_drill_logs_in_like_every_other_command() -> Result<()> {
     on_protected(async |cluster, root| {
         let rules = "kind: access
@@ -119,7 +120,7 @@ rules:
 
 /// The other two nodes would serve every request, but clients of this address never reach them.
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn a_drill_through_the_url_counts_the_requests_that_hang_there() -> Result<()> {
     on_protected(async |cluster, root| {
         let (url, connections) = counting_relay(&cluster.node(0).url).await?;
@@ -164,7 +165,7 @@ async fn counting_relay(node: &str) -> Result<(String, Arc<AtomicU64>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 async fn a_lost_disk_is_replaced_and_a_node_that_runs_keeps_its_data() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut dev = Dev::start(folder.path(), free_base()?)?;

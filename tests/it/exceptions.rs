@@ -31,8 +31,9 @@ fn policy(exceptions: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn exceptions_apply_until_they_end_and_are_reported_like_expiring_attestations() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
     let kubectl = async |arguments: &str| kubernetes.kubectl(&arguments.split(' ').collect::<Vec<_>>()).await;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();

@@ -34,8 +34,9 @@ async fn marked(kubernetes: &Kubernetes) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn the_pod_of_a_silent_node_is_marked_once_and_only_with_a_quorum() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = Kubernetes::start(programs).await?;
     for pod in PODS {
         kubectl(&kubernetes, &format!("run {pod} --image=flotilla"), &Value::Null).await?;

@@ -28,9 +28,10 @@ static SHARED: OnceCell<Result<&'static Cluster, String>> = OnceCell::const_new(
 
 /// A test of each of these parts of a scenario.
 macro_rules! runs {
-    ($scenario:ident: $($part:ident),+ $(,)?) => {
+    ($scenario:ident: $($(#[$attribute:meta])* $part:ident),+ $(,)?) => {
         $(
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])*
             async fn $part() -> anyhow::Result<()> {
                 chaos_tests::scenarios::$scenario::$part().await
             }

@@ -249,8 +249,9 @@ fn teams_change_their_retention_rules_at_once_and_only_within_their_paths() -> R
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn the_example_of_the_chart_applies_without_a_warning() -> Result<()> {
-    let Some([helm]) = tools::find(["helm"])? else { return Ok(()) };
+    let [helm] = tools::find(["helm"])?;
     let arguments = "template flotilla deploy/chart -f deploy/chart/ci/production.yaml -s templates/documents.yaml";
     let output = Command::new(helm).args(arguments.split(' ')).current_dir(env!("CARGO_MANIFEST_DIR")).output()?;
     let rendered = String::from_utf8(output.stdout)?;

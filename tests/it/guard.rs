@@ -36,6 +36,7 @@ async fn in_flight(cluster: &Cluster, node: &Node) -> Result<f64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_that_stop_reading_are_disconnected() -> Result<()> {
     on_cluster(async |cluster| {
         let (node, client) = (cluster.node(0), &each(cluster)[0]);

@@ -28,12 +28,9 @@ async fn logs(node: &Node, text: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn a_node_is_found_at_its_new_ip_address_and_its_copy_is_not() -> Result<()> {
-    if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {
-        ensure!(std::env::var_os("CI").is_none(), "in CI nothing is skipped; mount namespaces need root");
-        println!("skipped: mount namespaces need root");
-        return Ok(());
-    }
+    chaos_tests::namespaces::require()?;
     let folder = tempfile::tempdir()?;
     let (program, hosts) = (folder.path().join("flotilla"), folder.path().join("hosts"));
     fs::write(&hosts, format!("127.0.0.2 {NAME}\n"))?;

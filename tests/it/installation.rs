@@ -41,8 +41,9 @@ async fn kubectl(kubernetes: &Kubernetes, arguments: &[&str], input: &str) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn an_installation_has_one_secret_one_cluster_and_keeps_what_runs() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let mut kubernetes = Kubernetes::start(programs).await?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let folder = tempfile::tempdir()?;

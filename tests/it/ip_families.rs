@@ -1,12 +1,11 @@
 //! A node that listens on `[::]`, with and without IPv6 in the kernel.
 
 use std::fs::{self, File};
-use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use chaos_tests::client::plain_http;
 use chaos_tests::cluster::binary;
 use chaos_tests::ports;
@@ -36,24 +35,19 @@ fn is_reached(host: &str, port: u16, folder: &Path) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn the_wildcard_of_ipv6_accepts_both_families() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let (_node, port) = start(Command::new(binary()?), folder.path())?;
     is_reached("127.0.0.1", port, folder.path())?;
-    if let Err(error) = TcpListener::bind("[::1]:0") {
-        println!("skipped: this machine has no loopback address for IPv6: {error}");
-        return Ok(());
-    }
+    TcpListener::bind("[::1]:0").context("this test needs a loopback address for IPv6")?;
     is_reached("[::1]", port, folder.path())
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn without_ipv6_in_the_kernel_it_accepts_ipv4() -> Result<()> {
-    if let Err(error) = Command::new("strace").arg("-V").output() {
-        ensure!(error.kind() == ErrorKind::NotFound && std::env::var_os("CI").is_none(), "strace: {error}");
-        println!("skipped: strace: {error}");
-        return Ok(());
-    }
+    chaos_tests::tools::require(&["strace"])?;
     // The first socket is that of the client port. With -D, the node is the child of this process.
     let mut command = Command::new("strace");
     command.args(["-D", "-o/dev/null", "-etrace=socket", "-einject=socket:error=EAFNOSUPPORT:when=1"]).arg(binary()?);

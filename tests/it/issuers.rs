@@ -33,8 +33,9 @@ fn forged(token: &str, header: &Value, change: impl FnOnce(&mut Value)) -> Resul
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn tokens_of_an_issuer_are_passwords() -> Result<()> {
-    let Some([program]) = tools::find([issuer::PROGRAM])? else { return Ok(()) };
+    let [program] = tools::find([issuer::PROGRAM])?;
     on_protected_with(&[], async |cluster, root| {
         let mut issuer = Issuer::start(program, None).await?;
         let documents = format!(
@@ -94,8 +95,9 @@ rules:
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn an_issuer_may_have_a_private_authority() -> Result<()> {
-    let Some([program]) = tools::find([issuer::PROGRAM])? else { return Ok(()) };
+    let [program] = tools::find([issuer::PROGRAM])?;
     on_protected_with(&[], async |cluster, root| {
         let folder = tempfile::tempdir()?;
         let (own, other) = (Files::make(&folder.path().join("own"))?, Files::make(&folder.path().join("other"))?);
@@ -169,8 +171,9 @@ subjects: [{kind: ServiceAccount, name: deployer, namespace: prod}]
 ";
 
 #[test]
+#[ignore = "needs test tools"]
 fn service_accounts_log_in_and_get_permissions_from_roles() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let mut kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     on_protected_with(&["--kubeconfig", &kubeconfig], async |cluster, root| {

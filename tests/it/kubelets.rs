@@ -193,10 +193,9 @@ fn on_a_noexec_mount_of_the_kubelet_the_placeholder_is_a_link_or_the_flags_are_n
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn a_copy_that_does_not_run_gets_no_entry() -> Result<()> {
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    namespaces::require()?;
     // Without the mounts of the machine, those of the command count. With them, only the trial shows the problem.
     for (mountinfo, reason) in [("", "noexec"), ("1 1 8:1 / / rw - ext4 /dev/sda1 rw\n", "does not run there")] {
         let machine = Machine::with_k3s()?;
@@ -261,7 +260,7 @@ fn the_containerd_of_microk8s_is_found_beside_that_of_docker() -> Result<()> {
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn the_probe_only_succeeds_once_a_containerd_reads_the_files() -> Result<()> {
     let machine = Machine::with_kubelet("v1.34.1", "")?;
     machine.write("status", "ready")?;

@@ -50,8 +50,9 @@ spec:
 const OURS: &str = "reg.example/team/app:v1";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn a_real_api_server_calls_the_webhooks_of_every_node() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = Kubernetes::start(programs).await?;
     let cluster = Cluster::start(Options { webhooks: true, ..Options::default() }).await?;
     let result = under_a_real_api_server(&kubernetes, &cluster).await;
@@ -95,9 +96,10 @@ rules: [{images: ['reg.example/**'], verb: {require: {digest: true}}}]
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn pinned_templates_do_not_disturb_the_real_controllers() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl", "kube-controller-manager"])?;
-    let Some([etcd, api_server, kubectl, manager]) = programs else { return Ok(()) };
+    let [etcd, api_server, kubectl, manager] = programs;
     let mut kubernetes = Kubernetes::start([etcd, api_server, kubectl]).await?;
     kubernetes.start_controllers(&manager)?;
     let cluster = Cluster::start(Options { nodes: 1, webhooks: true, ..Options::default() }).await?;

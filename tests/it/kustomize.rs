@@ -7,8 +7,9 @@ use chaos_tests::tools;
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/kustomize");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn a_real_api_server_takes_the_manifests() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = Kubernetes::start(programs).await?;
     let namespace = format!("{FOLDER}/namespace.yaml");
     for apply in [&["-f", &namespace][..], &["--dry-run=server", "-k", FOLDER], &["-k", FOLDER]] {

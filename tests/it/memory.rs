@@ -25,7 +25,7 @@ fn many_values() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 async fn many_documents_of_many_values_at_once_take_bounded_memory() -> Result<()> {
     let cluster = Cluster::start(Options { nodes: 1, webhooks: true, ..Options::default() }).await?;
     let result = async {

@@ -12,9 +12,9 @@ use chaos_tests::wait::until_ok;
 use crate::fixture::{SOON, on_cluster_with};
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn old_and_new_nodes_hand_over_to_each_other_and_elect_each_other() -> Result<()> {
-    let old = tools::former()?;
+    let old = tools::previous_release()?;
     let new = binary()?;
     on_cluster_with(Options { binary: Some(old.clone()), ..Options::default() }, async |cluster| {
         for program in [&new, &old] {

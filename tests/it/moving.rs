@@ -11,6 +11,7 @@ use crate::fixture::{flotilla, push_small, tags_of};
 use crate::stand_in::{on_registries, status};
 
 #[test]
+#[ignore = "slow"]
 fn what_another_registry_cannot_provide_is_named_and_the_rest_is_copied() -> Result<()> {
     on_registries(async |origin, proxy, target| {
         for (repository, tag) in
@@ -49,7 +50,7 @@ fn what_another_registry_cannot_provide_is_named_and_the_rest_is_copied() -> Res
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn each_import_from_a_registry_that_limits_pulls_completes_some_images() -> Result<()> {
     const IMAGES: usize = 20;
     const PULLS: usize = 16;

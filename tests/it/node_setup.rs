@@ -38,11 +38,10 @@ const LARGE: &str = "flotilla.flotilla.svc:5000/team/app:large";
 const LOSS_MAX: Duration = Duration::from_secs(3);
 
 #[test]
+#[ignore = "slow"]
 fn containerd_pulls_whatever_happens_to_the_first_node() -> Result<()> {
-    let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    let programs = tools::find(["containerd", "ctr"])?;
+    namespaces::require()?;
     let folder = tempfile::tempdir()?;
     let program = beside_services(folder.path())?;
     // The certificates are only valid for 127.0.0.1 because that is the address of the Services.
@@ -55,11 +54,10 @@ fn containerd_pulls_whatever_happens_to_the_first_node() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_the_fallback_containerd_only_gets_what_the_mirror_serves() -> Result<()> {
-    let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    let programs = tools::find(["containerd", "ctr"])?;
+    namespaces::require()?;
     let (folder, one_node) = (tempfile::tempdir()?, || Options { nodes: 1, ..Options::default() });
     RUNTIME.block_on(async {
         let (origin, mirror) = tokio::try_join!(Cluster::start(one_node()), Cluster::start(one_node()))?;
@@ -136,11 +134,10 @@ fn the_installed_credential_provider_answers_a_kubelet() -> Result<()> {
 
 /// containerd 1 and 2 have different parsers for `hosts.toml`. Debian's `ctr` has the first.
 #[test]
+#[ignore = "slow"]
 fn containerd_1_and_2_pull_from_ipv6_addresses() -> Result<()> {
-    let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    let programs = tools::find(["containerd", "ctr"])?;
+    namespaces::require()?;
     let folder = tempfile::tempdir()?;
     // Bound, so that nothing else listens there.
     let closed = Socket::new(Domain::IPV4, Type::STREAM, None)?;

@@ -318,7 +318,7 @@ async fn push(cluster: &Cluster, repository: &str, layer_bytes: usize) -> Result
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn a_layer_that_takes_longer_than_any_request_may_is_verified_and_restored() -> Result<()> {
     on_cluster(async |source| {
         let store = ObjectStore::start(Checksums::Ignored).await?;

@@ -42,6 +42,7 @@ async fn seen_by(cluster: &Cluster, asked: &Node, node: &Node) -> Result<(Value,
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_with_an_older_copy_of_its_disk_does_not_count_until_it_is_rebuilt() -> Result<()> {
     on_own_cluster(async |cluster| {
         let leader = cluster.leader().await?;

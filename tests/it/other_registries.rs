@@ -307,7 +307,7 @@ fn a_list_of_tags_is_that_of_the_upstream_or_says_that_it_is_partial() -> Result
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn a_response_begins_before_containerd_gives_up_although_all_download_slots_are_taken() -> Result<()> {
     on_registries(async |origin, proxy, target| {
         let (image, _) = push_small(origin, "app", "v1").await?;

@@ -34,6 +34,7 @@ async fn has_no_quorum(cluster: &Cluster, node: &Node) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_is_ready_once_it_caught_up_and_stays_so_without_a_quorum() -> Result<()> {
     on_own_cluster(async |cluster| {
         push_small(cluster, "probes/app", "v1").await?;
@@ -93,12 +94,12 @@ async fn empty_node(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn a_disk_that_hangs_is_a_problem_and_fails_the_liveness_probe_of_its_node_alone() -> Result<()> {
     on_own_cluster(async |cluster| {
         let leader = cluster.leader().await?.name.clone();
         let ill = cluster.nodes().iter().rposition(|node| node.name != leader).unwrap_or_default();
-        let Some(disk) = Syncs::slow(cluster.node(ill), Duration::from_secs(600))? else { return Ok(()) };
+        let disk = Syncs::slow(cluster.node(ill), Duration::from_secs(600))?;
         let (clients, asked) = (each(cluster), (ill + 1) % 3);
         let push = async |tag: &str| {
             let image = chaos_tests::image::Image::random(&mut rand::rng(), &[2_000]);

@@ -143,6 +143,7 @@ fn a_full_disk_degrades_the_cluster_whichever_node_is_asked() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_are_away_or_lost_their_disk() -> Result<()> {
     on(Options::default(), async |cluster, views| {
         cluster.nodes()[1..].iter().for_each(|node| node.kill());
@@ -161,6 +162,7 @@ fn nodes_that_are_away_or_lost_their_disk() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn settings_that_differ_are_warnings_and_a_node_with_another_secret_is_named() -> Result<()> {
     on(Options::default(), async |cluster, views| {
         cluster.node(2).kill();
@@ -203,6 +205,7 @@ fn a_node_that_nobody_reaches_knows_it_and_too_few_nodes_are_named() -> Result<(
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_that_vanish_and_cannot_be_replaced() -> Result<()> {
     on(Options::default(), async |cluster, views| {
         let layer = random_bytes(&mut rand::rng(), 100_000);
@@ -231,9 +234,10 @@ fn files_that_vanish_and_cannot_be_replaced() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn a_disk_that_is_too_slow_for_elections() -> Result<()> {
     on(one_node(), async |cluster, views| {
-        let Some(_disk) = Syncs::slow(cluster.node(0), Duration::from_millis(300))? else { return Ok(()) };
+        let _disk = Syncs::slow(cluster.node(0), Duration::from_millis(300))?;
         until_ok(SOON * 2, "most syncs have been slow", async || {
             want(&views.client, Method::DELETE, "/api/v1/nodes/n1/drain", &[], "", &[204]).await?;
             ensure!(views.client.get("/api/v1/cluster").await?.text().contains("disk_slow"), "not yet");
@@ -279,6 +283,7 @@ fn damage_missing_copies_a_quota_and_a_task_that_fails() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_limit_of_documents_is_announced_before_it_is_reached() -> Result<()> {
     on(one_node(), async |cluster, views| {
         let policy = |number| format!("---\nkind: policy\nname: p{number}\nmode: warn\ndefault: deny\n");
@@ -363,6 +368,7 @@ fn a_certificate_that_ends_soon_and_has_the_wrong_name() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
     on(Options { clocks: true, ..Options::default() }, async |cluster, views| {
         let (file, common) = (cluster.folder().join("own.secret"), fs::read_to_string(cluster.secret_file())?);
@@ -381,9 +387,9 @@ fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn what_an_upgrade_leaves_to_do() -> Result<()> {
-    let former = chaos_tests::tools::former()?;
+    let former = chaos_tests::tools::release("0.12.1")?;
     on(Options { binary: Some(former), ..one_node() }, async |cluster, views| {
         let policy = |max_age: &str| {
             let rule = format!("{{images: ['**'], verb: {{require: {{digest: true, max_age: {max_age}}}}}}}");

@@ -27,7 +27,6 @@ use chaos_tests::{ports, tools};
 use reqwest::Certificate;
 use serde_json::Value;
 
-use crate::clients::present;
 use crate::fixture::{SOON, on_cluster_with};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -39,11 +38,10 @@ const KILL: &str = "ssh n1.registry.example.com systemctl kill --signal KILL flo
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[test]
+#[ignore = "needs test tools"]
 fn the_page_leads_from_nothing_to_production() -> Result<()> {
-    let Some([prometheus, _]) = tools::find(["prometheus", "promtool"])? else { return Ok(()) };
-    if !present(&["skopeo"])? {
-        return Ok(());
-    }
+    let [prometheus, _] = tools::find(["prometheus", "promtool"])?;
+    tools::require(&["skopeo"])?;
     let page = read("docs/production.md")?;
     ensure!(page.matches("images:").count() == 1 && page.contains(DOCKER_HUB), "the upstream cannot be replaced");
 

@@ -23,6 +23,7 @@ async fn on_data(cluster: &Cluster, node: usize, arguments: &[&str], asked: usiz
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_survivor_becomes_a_new_cluster_that_others_join() -> Result<()> {
     RUNTIME.block_on(async {
         let cluster = Cluster::start(Options::with_args(["--replicas", "2"])).await?;
@@ -154,6 +155,7 @@ async fn recover(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fsck_finds_and_repairs_damage() -> Result<()> {
     on_own_cluster(async |cluster| {
         let (_, image) = push_small(cluster, "app", "v1").await?;

@@ -115,6 +115,7 @@ fn a_subject_may_come_later_or_never_and_what_is_no_digest_is_an_error() -> Resu
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_referrers_come_in_pages_each_once() -> Result<()> {
     on_cluster(async |cluster| {
         let (repository, clients) = ("referrers/many", each(cluster));

@@ -50,9 +50,9 @@ fn a_cluster_is_healthy_only_once_a_restarted_node_has_what_was_pushed_meanwhile
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn status_waits_for_a_restarted_node_during_an_upgrade_and_on_the_way_back() -> Result<()> {
-    let former = tools::former()?;
+    let former = tools::release("0.12.1")?;
     on_cluster_with(Options { binary: Some(former.clone()), ..slow_repair() }, async |cluster| {
         restart_last(cluster, &binary()?, 0).await?;
         restart_last(cluster, &former, 2).await?;
@@ -65,6 +65,7 @@ fn status_waits_for_a_restarted_node_during_an_upgrade_and_on_the_way_back() -> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn constant_pushes_do_not_change_the_verdict() -> Result<()> {
     on_own_cluster(async |cluster| {
         cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;

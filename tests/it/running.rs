@@ -27,8 +27,9 @@ const NO_LATEST: &str =
     "{kind: policy, name: strict, mode: enforce, default: approve, rules: [{images: ['**:latest'], verb: deny}]}";
 
 #[test]
+#[ignore = "slow"]
 fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is_promised() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options = Options::with_args(["--kubeconfig", &kubeconfig, "--kubernetes-release", "flotilla"]);
@@ -91,8 +92,9 @@ fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
     let kubectl = async |arguments: &str| {
         let said = kubernetes.kubectl(&arguments.split(' ').collect::<Vec<_>>()).await?;
@@ -145,8 +147,9 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_block_follows_what_pods_run_and_previews_agree_with_admission() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options = Options { nodes: 1, webhooks: true, ..Options::with_args(["--kubeconfig", &kubeconfig]) };

@@ -132,6 +132,7 @@ fn hides(output: &Output, secret: &[u8]) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_secrets_with_the_same_defect_get_the_same_message() -> Result<()> {
     let place = Place::new()?;
     for (way, arguments) in WAYS {

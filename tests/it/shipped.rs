@@ -16,10 +16,9 @@ fn output(command: &mut Command) -> Result<String> {
 
 /// `deploy/try-names` tests the released binary, with the modules of another distribution.
 #[test]
+#[ignore = "needs test tools"]
 fn a_static_program_looks_up_names_without_the_modules_of_the_machine() -> Result<()> {
-    if !chaos_tests::namespaces::allowed()? {
-        return Ok(());
-    }
+    chaos_tests::namespaces::require()?;
     let folder = tempfile::tempdir()?;
     let program = format!(
         r#"#[path = "{ROOT}/src/name_service.rs"] mod name_service;
@@ -43,11 +42,9 @@ fn a_static_program_looks_up_names_without_the_modules_of_the_machine() -> Resul
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn everything_in_a_release_has_its_licence_notice() -> Result<()> {
-    if !fs::exists("/etc/debian_version")? {
-        println!("releases are built on Debian and its derivatives, so this test is skipped");
-        return Ok(());
-    }
+    ensure!(fs::exists("/etc/debian_version")?, "releases are built on Debian and its derivatives");
     let notices = output(Command::new(format!("{ROOT}/deploy/build-notices")).arg("--image"))?;
     for (part, text) in [
         ("jemalloc/COPYING", "Jason Evans"),

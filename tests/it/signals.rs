@@ -81,10 +81,9 @@ fn kubeconfig(folder: &Path, server: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn a_node_ends_while_it_reads_a_file_that_never_arrives() -> Result<()> {
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    namespaces::require()?;
     for (file, arguments, signal, code) in [
         ("flotilla.toml", "--config flotilla.toml", Signal::TERM, 143),
         ("data/format", "", Signal::TERM, 0),
@@ -100,10 +99,9 @@ async fn a_node_ends_while_it_reads_a_file_that_never_arrives() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn a_node_ends_while_it_asks_for_its_secret_or_needs_another_release() -> Result<()> {
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    namespaces::require()?;
     // The proxy needs one, and another test may have installed it.
     #[expect(deprecated, reason = "the registry uses ring, too")]
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -123,10 +121,9 @@ async fn a_node_ends_while_it_asks_for_its_secret_or_needs_another_release() -> 
 
 /// If it had a quorum, the pod would wait until the others can do without it.
 #[test]
+#[ignore = "needs test tools"]
 fn a_pod_ends_while_it_waits_for_its_peers() -> Result<()> {
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    namespaces::require()?;
     on_cluster_with(Options::default(), async |cluster| {
         cluster.settled(&cluster.nodes().iter().collect::<Vec<_>>(), SOON).await?;
         cluster.nodes().iter().for_each(|node| node.kill());
@@ -150,10 +147,9 @@ fn a_pod_ends_while_it_waits_for_its_peers() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn commands_end_while_they_wait_for_a_node() -> Result<()> {
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    namespaces::require()?;
     for (command, signal, code) in
         [("export archive", Signal::TERM, 143), ("export archive", Signal::INT, 130), ("import URL", Signal::TERM, 143)]
     {

@@ -207,6 +207,7 @@ const METHODS: [(&str, &str, &str); 7] = [
 ];
 
 #[test]
+#[ignore = "needs test tools"]
 fn a_signature_by_another_tool_counts_or_is_refused_with_its_method() -> Result<()> {
     signing(async |it| {
         let folder = tempfile::tempdir()?;

@@ -92,10 +92,10 @@ fn copies_and_repair_stay_within_the_limit() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn the_size_of_its_volume_limits_a_new_installation_and_warns_an_upgraded_one() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
-    let former = tools::former()?;
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
+    let former = tools::release("0.12.1")?;
     let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;
     let kubeconfig = kubernetes.kubeconfig().display().to_string();
     let options =

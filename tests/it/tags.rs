@@ -192,6 +192,7 @@ fn a_manifest_with_thousands_of_tags_is_deleted_with_all_of_them() -> Result<()>
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deletion_that_was_cut_off_is_finished_by_the_next_request() -> Result<()> {
     const TAGS: usize = 30_000;
     on_own_cluster(async |cluster| {

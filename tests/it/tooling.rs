@@ -6,6 +6,7 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use chaos_tests::tools;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -56,7 +57,7 @@ fn limited(script: &str) -> Result<(Option<i32>, String)> {
     fs::create_dir(folder.path().join("deps"))?;
     let program = folder.path().join("deps/sh");
     symlink("/bin/sh", &program)?;
-    let mut command = Command::new(format!("{ROOT}/tests/tools/time-limit"));
+    let mut command = Command::new(format!("{ROOT}/tests/tools/run-test"));
     let output = command.arg(program).args(["-c", script]).env("TEST_TIME_LIMIT", "1").output()?;
     Ok((output.status.code(), String::from_utf8(output.stdout)?))
 }
@@ -77,5 +78,18 @@ fn a_test_that_hangs_is_ended_and_named() -> Result<()> {
     let script = "echo 'test a::b has been running for over 0 seconds\ntest a::b ... FAILED'; sleep 3; exit 101";
     let (status, said) = limited(script)?;
     ensure!(status == Some(101) && said.ends_with("test a::b ... FAILED\n"), "{status:?} {said}");
+    Ok(())
+}
+
+#[test]
+fn a_test_that_is_not_ignored_has_neither_outside_programs_nor_root() -> Result<()> {
+    let refusal = tools::find(["helm"]).err().context("the test tools can be found")?;
+    ensure!(refusal.to_string().contains("needs test tools"), "{refusal}");
+    // Every machine has sed, but it is not among the basic programs.
+    ensure!(Command::new("sed").arg("--version").output().is_err(), "the whole PATH is searched");
+    let status = fs::read_to_string("/proc/self/status")?;
+    let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:")).context("capabilities")?;
+    const SYS_ADMIN: u64 = 1 << 21;
+    ensure!(u64::from_str_radix(capabilities.trim(), 16)? & SYS_ADMIN == 0, "it may make namespaces");
     Ok(())
 }

@@ -88,9 +88,9 @@ async fn may_run(client: &Client, image: &str, namespace: &str) -> Result<bool> 
 }
 
 #[test]
-#[ignore = "needs release 0.11.0, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn what_release_0_11_accepted_works_after_an_upgrade_a_rollback_and_a_restore() -> Result<()> {
-    let former = tools::oldest()?;
+    let former = tools::release("0.11.0")?;
     RUNTIME.block_on(async {
         let flawed = [
             "--audit-max-size=10",
@@ -168,6 +168,7 @@ async fn works_as_in_0_11(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn apply_says_what_it_removes_and_asks_a_terminal() -> Result<()> {
     on_cluster_with(one_node(), async |cluster| {
         let (other, settings) = ("kind: settings\nhistory: 1h\n", async || run(cluster, "get settings/", "").await);

@@ -15,10 +15,10 @@ use anyhow::{Context, anyhow, bail, ensure};
 use crate::client::{Client, plain_http};
 use crate::wait::until_ok;
 use crate::webhooks::{ApiServer, Files};
-use crate::{ports, process};
-use node::lock;
+use crate::{namespaces, ports, process, tools};
+use node::{fake_time, lock};
 
-pub use node::{Node, fake_time};
+pub use node::Node;
 pub use status::{Held, Member, Named, Status};
 
 const SECRET: &str = "cluster.secret";
@@ -44,7 +44,7 @@ pub struct Options {
     pub auth: bool,
     /// Whether each process has a group id of its own, by which the firewall recognizes it. Needs root.
     pub groups: bool,
-    /// Whether [`Node::set_clock`] works. It does nothing if libfaketime is missing.
+    /// Whether [`Node::set_clock`] works. Needs libfaketime, and a program that is not static.
     pub clocks: bool,
 }
 
@@ -87,6 +87,17 @@ pub(crate) fn program(name: &str) -> anyhow::Result<PathBuf> {
         .chain([Path::new("target/release").join(name)])
         .find(|path| path.is_file())
         .with_context(|| format!("no program {name} near {}", here.display()))
+}
+
+/// libfaketime would have no effect on a static program, and the test would pass without having moved a clock.
+fn check_clocks_can_be_set() -> anyhow::Result<()> {
+    tools::find([&fake_time().to_string_lossy()])?;
+    let libraries = namespaces::run(Command::new("ldd").arg(binary()?)).unwrap_or_default();
+    ensure!(
+        libraries.contains("libc.so"),
+        "faketime cannot set the clock of a static program: use one of `cargo build`"
+    );
+    Ok(())
 }
 
 /// A running cluster. Dropping it kills the nodes and removes the folder, unless a test is failing
@@ -136,7 +147,7 @@ impl Plan {
             url: format!("http://{}", address(port)),
             peer_address: address(peer_port),
             log: self.folder.join(format!("{name}.log")),
-            clock: (self.clocks && fake_time().exists()).then(|| self.folder.join(format!("{name}.clock"))),
+            clock: self.clocks.then(|| self.folder.join(format!("{name}.clock"))),
             name,
             data_dir,
             group: self.groups.then(|| FIRST_GROUP + index as u32),
@@ -159,6 +170,9 @@ impl Cluster {
     /// Starts the nodes without waiting for anything.
     pub fn launch(options: &Options) -> anyhow::Result<Self> {
         let program = options.binary.clone().map_or_else(binary, Ok)?;
+        if options.clocks {
+            check_clocks_can_be_set()?;
+        }
         let folder = tempfile::Builder::new().prefix("flotilla-").tempdir().context("a folder for the cluster")?.keep();
         let ports = ports::free(3 * options.nodes)?;
         let (listen, rest) = ports.split_at(options.nodes);

@@ -18,7 +18,7 @@ const ORDERLY_END: Duration = Duration::from_secs(20);
 const LOG_TAIL_BYTES: usize = 4_000;
 
 /// The library that changes the time of a process, as Debian installs it.
-pub fn fake_time() -> PathBuf {
+pub(super) fn fake_time() -> PathBuf {
     format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", env::consts::ARCH).into()
 }
 
@@ -47,7 +47,7 @@ impl Node {
     /// Sets its clock, by the difference to that of this machine in seconds. It takes effect at once. Needs
     /// [`super::Options::clocks`].
     pub fn set_clock(&self, difference_s: i64) -> io::Result<()> {
-        let Some(clock) = &self.clock else { return Ok(()) };
+        let clock = self.clock.as_ref().ok_or_else(|| io::Error::other("this cluster was started without `clocks`"))?;
         // The process may read the file at any moment.
         let next = clock.with_extension("next-clock");
         fs::write(&next, format!("{difference_s:+}"))?;
@@ -75,6 +75,8 @@ impl Node {
         let mut command = Command::new(&program);
         command
             .args(&self.arguments)
+            // It is meant for the test, and a node would take it for an unknown setting.
+            .env_remove("FLOTILLA_SEED")
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("a second handle of the log")?)
             .stderr(log);

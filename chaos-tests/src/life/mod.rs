@@ -26,14 +26,11 @@ mod world;
 use std::fs;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Error, Result, anyhow, ensure};
+use anyhow::{Context as _, Error, Result, anyhow};
 use futures::{StreamExt as _, stream};
 
-use crate::cluster::{binary, fake_time};
-use crate::namespaces;
 use observed::Life;
 use operation::Operation;
 use rules::Rule;
@@ -44,6 +41,12 @@ pub struct LifeOptions {
     /// Runs the following seeds as well, for this long.
     #[arg(long, default_value_t = 0)]
     pub minutes: u64,
+    /// Runs this many seeds, however long they take.
+    #[arg(long, conflicts_with = "minutes")]
+    pub seeds: Option<u64>,
+    /// Leaves this seed out.
+    #[arg(long, value_name = "SEED")]
+    pub skip: Vec<u64>,
     /// The size of the cluster.
     #[arg(long, default_value_t = 1)]
     pub nodes: usize,
@@ -70,18 +73,14 @@ struct Failure {
 /// # Errors
 /// A rule is broken. The error contains the shrunk sequence.
 pub async fn life(options: &LifeOptions, seed: u64) -> Result<()> {
-    ensure!(fake_time().exists(), "{} is missing: install faketime", fake_time().display());
-    let libraries = namespaces::run(Command::new("ldd").arg(binary()?)).unwrap_or_default();
-    ensure!(
-        libraries.contains("libc.so"),
-        "faketime cannot set the clock of a static program: use one of `cargo build`"
-    );
     let sequences: Box<dyn Iterator<Item = (String, Vec<Operation>)>> = match &options.replay {
         Some(file) => Box::new([read(file)?].into_iter()),
         None => {
             let end = Instant::now() + Duration::from_secs(60 * options.minutes);
-            let offsets = (0..).take_while(move |offset| *offset == 0 || Instant::now() < end);
-            Box::new(offsets.map(|offset| generated(seed.wrapping_add(offset))))
+            let count = options.seeds.unwrap_or(1);
+            let offsets = (0..).take_while(move |offset| *offset < count || Instant::now() < end);
+            let seeds = offsets.map(move |offset| seed.wrapping_add(offset));
+            Box::new(seeds.filter(|seed| !options.skip.contains(seed)).map(generated))
         }
     };
     run_all(sequences, options.jobs.get(), options.nodes, Duration::from_secs(options.shrink_seconds)).await
@@ -92,16 +91,28 @@ pub async fn life(options: &LifeOptions, seed: u64) -> Result<()> {
 /// # Errors
 /// A rule is broken.
 pub async fn scenarios_and_seeds(seeds: &[u64]) -> Result<()> {
-    if !fake_time().exists() && std::env::var_os("CI").is_none() {
-        println!("faketime is absent, so this test is skipped; `make tools` installs it");
-        return Ok(());
-    }
     let mut sequences: Vec<_> = seeds.iter().copied().map(generated).collect();
     for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("life"))? {
         sequences.push(read(&entry?.path())?);
     }
     // Sequences often wait for the cache, so three keep two cores busy.
     run_all(sequences.into_iter(), 3, 1, Duration::from_secs(60)).await
+}
+
+/// Runs the sequences of these seeds on one node, without the steps that move its clock. That needs no outside program.
+///
+/// # Errors
+/// A rule is broken.
+pub async fn seeds_in_real_time(seeds: &[u64]) -> Result<()> {
+    let mut sequences: Vec<_> = seeds.iter().copied().map(generated).collect();
+    for (_, operations) in &mut sequences {
+        operations.retain(|operation| !moves_clocks(operation));
+    }
+    run_all(sequences.into_iter(), 3, 1, Duration::from_secs(60)).await
+}
+
+fn moves_clocks(operation: &Operation) -> bool {
+    matches!(operation, Operation::Wait(_))
 }
 
 fn generated(seed: u64) -> (String, Vec<Operation>) {
@@ -146,7 +157,8 @@ async fn run_all(
 
 /// Runs a sequence on a new cluster.
 async fn run(operations: &[Operation], nodes: usize, keeps_logs: bool) -> Result<(), Failure> {
-    let mut life = Life::start(nodes).await.map_err(|error| Failure { steps: 0, error })?;
+    let clocks = operations.iter().any(moves_clocks);
+    let mut life = Life::start(nodes, clocks).await.map_err(|error| Failure { steps: 0, error })?;
     let mut result = Ok(());
     for operation in operations {
         result = life.step(operation).await.with_context(|| format!("after `{operation}`"));

@@ -22,9 +22,14 @@ use crate::wait::until_ok;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Life {
-    pub(super) async fn start(nodes: usize) -> Result<Self> {
-        let mut life =
-            Self { world: World::start(nodes).await?, model: Model::new(), standby: None, steps: 0, backup: None };
+    pub(super) async fn start(nodes: usize, clocks: bool) -> Result<Self> {
+        let mut life = Self {
+            world: World::start(nodes, clocks).await?,
+            model: Model::new(),
+            standby: None,
+            steps: 0,
+            backup: None,
+        };
         life.apply_rules().await?;
         Ok(life)
     }

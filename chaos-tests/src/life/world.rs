@@ -44,6 +44,8 @@ pub(super) struct World {
     pub(super) has_unreported_pod: bool,
     folder: TempDir,
     nodes: usize,
+    /// Whether time can [pass](Self::pass).
+    clocks: bool,
     /// How far the clocks of the nodes are ahead.
     ahead: Duration,
     /// How many requests the upstream had when that number was last seen to grow, and when that was.
@@ -85,14 +87,14 @@ pub(super) struct Pull {
 }
 
 impl World {
-    pub(super) async fn start(nodes: usize) -> Result<Self> {
+    pub(super) async fn start(nodes: usize, clocks: bool) -> Result<Self> {
         let (upstream, kubernetes) = (StandIn::upstream().await?, StandIn::kubernetes().await?);
         let folder = tempfile::Builder::new().prefix("flotilla-life-").tempdir()?;
         let kubeconfig = folder.path().join("kubeconfig");
         fs::write(&kubeconfig, kubernetes.kubeconfig().to_string())?;
         let remote = StandIn::kubernetes().await?;
         fs::write(folder.path().join(REMOTE), remote.kubeconfig().to_string())?;
-        let registry = Registry::start(nodes, kubeconfig).await?;
+        let registry = Registry::start(nodes, clocks, kubeconfig).await?;
         Ok(Self {
             registry,
             upstream,
@@ -102,6 +104,7 @@ impl World {
             has_unreported_pod: false,
             folder,
             nodes,
+            clocks,
             ahead: Duration::ZERO,
             asked: (0, None),
             outdated_until: None,
@@ -110,8 +113,10 @@ impl World {
 
     /// Starts an empty registry beside the first.
     pub(super) async fn another_registry(&self) -> Result<Registry> {
-        let registry = Registry::start(self.nodes, self.folder.path().join("kubeconfig")).await?;
-        registry.set_clocks(self.ahead).await?;
+        let registry = Registry::start(self.nodes, self.clocks, self.folder.path().join("kubeconfig")).await?;
+        if !self.ahead.is_zero() {
+            registry.set_clocks(self.ahead).await?;
+        }
         Ok(registry)
     }
 
@@ -198,9 +203,9 @@ impl World {
 }
 
 impl Registry {
-    async fn start(nodes: usize, kubeconfig: PathBuf) -> Result<Self> {
+    async fn start(nodes: usize, clocks: bool, kubeconfig: PathBuf) -> Result<Self> {
         let options = Options::with_args(["--kubeconfig", &kubeconfig.display().to_string()]);
-        let cluster = Cluster::start(Options { nodes, webhooks: true, clocks: true, ..options }).await?;
+        let cluster = Cluster::start(Options { nodes, webhooks: true, clocks, ..options }).await?;
         Ok(Self { client: cluster.client(), webhooks: cluster.api_server()?, cluster, commands: AtomicUsize::new(0) })
     }
 

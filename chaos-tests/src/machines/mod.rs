@@ -91,14 +91,14 @@ pub struct Machines {
 }
 
 impl Machines {
-    /// Starts a cluster, and waits until it can run pods. `None`, said aloud, if a program of `make tools` is absent.
+    /// Starts a cluster, and waits until it can run pods.
     ///
     /// # Errors
-    /// Something does not start, or a program is absent in CI.
-    pub async fn start(options: Options) -> anyhow::Result<Option<Self>> {
-        let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(None) };
+    /// Something does not start, or a program is missing.
+    pub async fn start(options: Options) -> anyhow::Result<Self> {
+        let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
         let needed = ["conda/bin/coredns", "conda/bin/kubelet", "/usr/bin/containerd", "/usr/lib/cni/bridge"];
-        let Some([dns, ..]) = tools::find(needed)? else { return Ok(None) };
+        let [dns, ..] = tools::find(needed)?;
         ensure!(std::process::id() == 1, "a cluster only starts in an enclosure of its own");
         let conda = dns.ancestors().nth(2).context("the folder of conda")?;
         let addresses = if options.ipv6_only { IPV6 } else { IPV4 };
@@ -125,7 +125,7 @@ impl Machines {
         let mut cluster = Self { all: all.collect(), kubernetes, address };
         let started = cluster.complete(&conda.join("bin"), &addresses, options.node_grace).await;
         cluster.judged(started).await?;
-        Ok(Some(cluster))
+        Ok(cluster)
     }
 
     /// Starts everything besides the API server.

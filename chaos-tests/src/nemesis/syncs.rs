@@ -3,46 +3,41 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 
 use crate::cluster::Node;
 use crate::process::{self, Signal};
+use crate::tools;
 
 /// The syncs of a node, until this is dropped.
 #[derive(Debug)]
 pub struct Syncs(Child);
 
 impl Syncs {
-    /// Each sync takes this much longer. `None` if strace is missing.
+    /// Each sync takes this much longer.
     ///
     /// # Errors
-    /// The node does not run, or strace is missing in CI.
-    pub fn slow(node: &Node, delay: Duration) -> anyhow::Result<Option<Self>> {
+    /// The node does not run, or strace is missing.
+    pub fn slow(node: &Node, delay: Duration) -> anyhow::Result<Self> {
         Self::with(node, &format!("delay_enter={}", delay.as_micros()))
     }
 
-    /// Each sync fails. `None` if strace is missing.
+    /// Each sync fails.
     ///
     /// # Errors
     /// The same as for [`Syncs::slow`].
-    pub fn failing(node: &Node) -> anyhow::Result<Option<Self>> {
+    pub fn failing(node: &Node) -> anyhow::Result<Self> {
         Self::with(node, "error=EIO")
     }
 
-    fn with(node: &Node, effect: &str) -> anyhow::Result<Option<Self>> {
+    fn with(node: &Node, effect: &str) -> anyhow::Result<Self> {
+        tools::require(&["strace"])?;
         let pid = node.pid().with_context(|| format!("{} does not run", node.name))?;
         let inject = format!("inject=fdatasync,fsync:{effect}");
         let mut command = Command::new("strace");
         command.args(["-f", "-qq", "-p", &pid.to_string(), "-e", "trace=fdatasync,fsync", "-e", &inject]);
         command.args(["-o", "/dev/null"]).stdin(Stdio::null());
-        match process::spawn(command) {
-            Ok(child) => Ok(Some(Self(child))),
-            Err(error) => {
-                ensure!(std::env::var_os("CI").is_none(), "in CI no test may be skipped: strace: {error}");
-                println!("skipped: strace: {error}");
-                Ok(None)
-            }
-        }
+        Ok(Self(process::spawn(command).context("strace")?))
     }
 }
 

@@ -35,7 +35,7 @@ const PIECE_EVERY: Duration = Duration::from_millis(250);
 pub async fn haproxy(times: u32, seed: u64) -> Result<()> {
     on_own_cluster(Options { groups: true, ..Proxy::cluster_options() }, async |cluster| {
         let cluster = &*cluster;
-        let proxy = Proxy::start(Product::HaProxy, cluster).await?.context("HAProxy is not installed")?;
+        let proxy = Proxy::start(Product::HaProxy, cluster).await?;
         let password = add(cluster, &["user", "add", "alice", "--admin"]).await?;
         let client = proxy.client()?.logged_in("alice", &password).with_timeout(DRILL_WITHIN);
         // Otherwise, this scenario would not see which node leads.

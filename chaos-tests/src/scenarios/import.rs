@@ -29,7 +29,7 @@ const HALF_WITHIN: Duration = Duration::from_secs(600);
 /// # Errors
 /// An image differs afterwards, or a client could not pull from the other registry in the meantime.
 pub async fn import(images: usize, seed: u64) -> anyhow::Result<()> {
-    let Some([program]) = tools::find(["docker-registry"])? else { return Ok(()) };
+    let [program] = tools::find(["docker-registry"])?;
     let folder = tempfile::tempdir()?;
     let mut origin = Distribution::new(&program, &folder.path().join("images"))?;
     origin.start().await?;

@@ -50,7 +50,7 @@ struct Machines {
     /// The disk of each node, by name.
     disks: BTreeMap<String, Disk>,
     /// The releases that nodes may run.
-    programs: Vec<PathBuf>,
+    programs: [PathBuf; 2],
 }
 
 /// How long a new disk may take to get all blobs.
@@ -132,9 +132,9 @@ impl Fault {
 
 /// Injects faults for this many minutes. Only for [`enclosed`](super::enclosed) processes.
 pub async fn long_run(minutes: u64, seed: u64) -> anyhow::Result<()> {
-    let former = tools::former().inspect_err(|error| println!("all nodes keep the current release: {error}")).ok();
+    let former = tools::previous_release()?;
     // A cluster that the current release has created may already store data that the former one cannot read.
-    let options = Options { groups: true, clocks: true, binary: former.clone(), ..Options::default() };
+    let options = Options { groups: true, clocks: true, binary: Some(former.clone()), ..Options::default() };
     let cluster = Cluster::start(options).await?;
     cluster.nodes().iter().for_each(Node::kill);
     let disks = cluster.nodes().iter().map(|node| Ok((node.name.clone(), Disk::under(&node.data_dir, DISK_MIB)?)));
@@ -143,7 +143,7 @@ pub async fn long_run(minutes: u64, seed: u64) -> anyhow::Result<()> {
     cluster.nodes().iter().for_each(|node| node.set_program(&current));
     cluster.nodes().iter().try_for_each(Node::restart)?;
     cluster.wait_ready(HEALED_WITHIN).await?;
-    let programs = [current].into_iter().chain(former).collect();
+    let programs = [current, former];
     let machines = Machines { cluster, disks, programs };
     let result = rounds(&machines, Duration::from_secs(60 * minutes), seed).await;
     let Machines { cluster, disks, .. } = machines;
@@ -182,19 +182,17 @@ async fn rounds(machines: &Machines, duration: Duration, seed: u64) -> anyhow::R
         *counts.entry(fault).or_insert(0_u32) += 1;
     }
     println!("{} faults: {counts:?}", counts.values().sum::<u32>());
-    let (current, former) = machines.programs.split_first().context("a program")?;
-    if !former.is_empty() {
-        let from = history.now();
-        for node in cluster.nodes() {
-            node.stop().await?;
-            node.set_program(current);
-            node.restart()?;
-            cluster.wait_ready(HEALED_WITHIN).await?;
-        }
-        let until = history.now() + AFTERMATH;
-        outages.extend(all(cluster).iter().map(|node| Outage { node: node.name.clone(), from, until }));
-        super::upgrade::complete(cluster).await?;
+    let [current, _] = &machines.programs;
+    let from = history.now();
+    for node in cluster.nodes() {
+        node.stop().await?;
+        node.set_program(current);
+        node.restart()?;
+        cluster.wait_ready(HEALED_WITHIN).await?;
     }
+    let until = history.now() + AFTERMATH;
+    outages.extend(all(cluster).iter().map(|node| Outage { node: node.name.clone(), from, until }));
+    super::upgrade::complete(cluster).await?;
     let pushed = load.pushed(Duration::ZERO, history.now());
     upkeep.end().await?;
     is_archived(&archive(cluster), &pushed)?;
@@ -307,7 +305,7 @@ async fn inject<'a>(
         Fault::FailingSyncs => {
             let syncs = Syncs::failing(node)?;
             until_ok(HEALED_WITHIN, "the node stops because a sync failed", async || {
-                ensure!(syncs.is_none() || !node.alive(), "{} runs", node.name);
+                ensure!(!node.alive(), "{} runs", node.name);
                 Ok(())
             })
             .await?;

@@ -66,7 +66,7 @@ pub use million::million;
 pub use mixed::mixed;
 pub use no_quorum::no_quorum;
 pub use pages::pages;
-pub use planted::planted;
+pub use planted::{PlantedPart, planted};
 pub use reporters::reporters;
 pub use reports::reports;
 pub use rollout::{RolloutOptions, rollout};
@@ -88,10 +88,10 @@ use crate::{machines, namespaces};
 
 const MIB: u64 = 1 << 20;
 
-/// Runs `chaos-tests` with these arguments in network and mount namespaces of its own. Skipped without root.
+/// Runs `chaos-tests` with these arguments in network and mount namespaces of its own. Needs root.
 ///
 /// # Errors
-/// The scenario fails, or would be skipped in CI.
+/// The scenario fails.
 pub async fn enclosed(arguments: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     enclosed_by(&[], arguments).await
 }
@@ -105,9 +105,7 @@ pub async fn enclosed_for_machines(arguments: impl IntoIterator<Item = String>) 
 }
 
 async fn enclosed_by(wrapper: &[&str], arguments: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    namespaces::require()?;
     let inner = [program("chaos-tests")?.display().to_string(), "--inside".to_owned()];
     let words: Vec<_> = wrapper.iter().map(ToString::to_string).chain(inner).chain(arguments).collect();
     namespaces::enclosed(words[0].as_ref(), &words[1..]).await

@@ -64,7 +64,7 @@ rules:
 /// # Errors
 /// A page does not show what it should.
 pub async fn pages(screenshots: Option<&Path>) -> anyhow::Result<()> {
-    let Some(driver) = Driver::start()? else { return Ok(()) };
+    let driver = Driver::start()?;
     let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await?;
     let result = run(&cluster, &driver, screenshots).await;
     cluster.judged(result)

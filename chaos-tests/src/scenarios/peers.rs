@@ -12,6 +12,7 @@ use crate::client::{self, Way};
 use crate::cluster::{Cluster, Node, Options, binary, new_secret};
 use crate::fixture::{GROWN, SOON, each, flotilla, node, push_small};
 use crate::image::Image;
+use crate::ports;
 use crate::wait::until_ok;
 
 const REFUSED: &str = "flotilla_peer_refused_total";
@@ -66,10 +67,11 @@ async fn refused(cluster: &mut Cluster) -> Result<()> {
     cluster.node(3).kill();
 
     let without = cluster.folder().join("without");
+    let free = ports::free(2)?;
     let (done, said) = flotilla(&[
         "serve",
-        "--peers=127.0.0.1:9,127.0.0.1:10",
-        "--peer-listen=127.0.0.1:10",
+        &format!("--peers=127.0.0.1:{},127.0.0.1:{}", free[0], free[1]),
+        &format!("--peer-listen=127.0.0.1:{}", free[1]),
         "--listen=127.0.0.1:0",
         &format!("--data-dir={}", without.display()),
     ])

@@ -26,10 +26,23 @@ const BUGS: [(&str, &[&str], &[&str]); 12] = [
     ("ImportReplacesBlocks", LIFE, &["blocked manifests: "]),
 ];
 
+/// A part of the bugs, by the scenarios that find them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum PlantedPart {
+    /// Those that the fault tests find.
+    Faults,
+    /// Those that the life of images finds.
+    Life,
+}
+
 /// `program` was built with `--features planted-bugs`.
-pub async fn planted(program: &Path, seed: u64) -> anyhow::Result<()> {
+pub async fn planted(program: &Path, only: Option<PlantedPart>, seed: u64) -> anyhow::Result<()> {
     let mut missed = Vec::new();
     for (bug, scenario, complaints) in BUGS {
+        let part = if scenario == LIFE { PlantedPart::Life } else { PlantedPart::Faults };
+        if only.is_some_and(|only| only != part) {
+            continue;
+        }
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["--seed", &seed.to_string()]).args(scenario);
         // Only nodes of different releases can differ in this.

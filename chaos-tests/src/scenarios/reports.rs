@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
@@ -28,7 +28,7 @@ const PACKAGES: usize = 300;
 /// # Errors
 /// An answer is wrong, a repeated request is slow, or the node uses too much memory.
 pub async fn reports(images: usize) -> Result<()> {
-    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?.context("run `make tools`")?;
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = Kubernetes::start(programs).await?;
     let options = Options::with_args(["--kubeconfig", &kubernetes.kubeconfig().display().to_string()]);
     let cluster = Cluster::start(options).await?;

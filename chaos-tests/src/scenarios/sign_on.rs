@@ -17,7 +17,8 @@ use crate::tools;
 /// # Errors
 /// A page does not show what it should, or the check fails.
 pub async fn sign_on(check: impl AsyncFnOnce(&str, &str, &str) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let (Some([program]), Some(driver)) = (tools::find([issuer::PROGRAM])?, Driver::start()?) else { return Ok(()) };
+    let [program] = tools::find([issuer::PROGRAM])?;
+    let driver = Driver::start()?;
     let secrets = issuer::secrets_dir(CLIENT_SECRET)?;
     let options = Options::with_args(["--secrets-dir", secrets.path().to_str().context("a path")?]);
     let cluster = Cluster::start(Options { auth: true, ..options }).await?;

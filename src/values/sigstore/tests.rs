@@ -68,9 +68,9 @@ const REFUSED: [(&str, &str); 49] = [
 ];
 
 /// The directory `test/assets/bundle-verify` of sigstore/sigstore-conformance, at commit a73de49.
-fn cases() -> Option<PathBuf> {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/sigstore/conformance");
-    std::env::var_os("SIGSTORE_CONFORMANCE").map(PathBuf::from).or(Some(beside).filter(|folder| folder.is_dir()))
+fn cases() -> PathBuf {
+    let folder = std::env::var_os("SIGSTORE_CONFORMANCE");
+    folder.expect("set SIGSTORE_CONFORMANCE to test/assets/bundle-verify of sigstore/sigstore-conformance").into()
 }
 
 /// Three cases have a second flaw that is found first. Without it, they must fail for their own reason.
@@ -109,10 +109,9 @@ fn decide(case: &Path, edit: impl Fn(String) -> String) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "needs SIGSTORE_CONFORMANCE"]
 fn the_public_cases_are_decided_rightly_and_for_the_right_reasons() {
-    let Some(folder) = cases() else {
-        return eprintln!("skipped: set SIGSTORE_CONFORMANCE to the directory of the cases");
-    };
+    let folder = cases();
     let cases = Vec::from_iter(folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).filter(|it| it.is_dir()));
     let mut wrong = Vec::new();
     for case in &cases {

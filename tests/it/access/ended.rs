@@ -9,7 +9,7 @@ use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::fixture::GROWN;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
-use flotilla_raft::{Command, level};
+use flotilla_raft::{Command, DocumentChange, level};
 
 use super::visitor::Visitor;
 use crate::fixture::{SOON, add, on_cluster_with, succeeds, want};
@@ -194,9 +194,9 @@ fn an_old_backup_is_restored_and_its_shared_token_is_reported() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn what_has_ended_before_or_during_an_upgrade_stays_ended() -> Result<()> {
-    let former = tools::former()?;
+    let former = tools::release("0.12.1")?;
     on_cluster_with(Options { auth: true, binary: Some(former), ..single() }, async |cluster| {
         let password = add(cluster, &["user", "add", "root", "--admin"]).await?;
         let root = cluster.client().logged_in("root", &password);
@@ -245,6 +245,31 @@ fn what_has_ended_before_or_during_an_upgrade_stays_ended() -> Result<()> {
             stays_ended(digit).await?;
         }
         ensure!(!browser.has_session(&node.url).await?);
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn an_upgrade_loses_no_revocation_although_their_document_is_unreadable() -> Result<()> {
+    on_cluster_with(Options { binary: Some(tools::release("0.14.0")?), ..single() }, async |cluster| {
+        let client = cluster.client();
+        client.apply(&user("ann", "a")).await?;
+        want(&client, Method::POST, "/api/v1/revocations", &[], r#"{"user": "ann"}"#, &[200]).await?;
+        cluster.node(0).set_program(&binary()?);
+        let unreadable = "{kind: revocations, users: [{name: bob, time: soon}]}";
+        let changes = vec![DocumentChange { name: "revocations".parse()?, text: Some(unreadable.to_owned()) }];
+        propose_unchecked(cluster, Command::ChangeDocuments { changes, condition: None, rules: None }).await?;
+        until_ok(GROWN, "the level is raised", async || {
+            Ok(client.post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
+        })
+        .await?;
+
+        client.apply(&user("carl", "c")).await?;
+        let records = client.get("/api/v1/revocations").await?.expect(&[200])?.text();
+        ensure!(records.contains("user/ann"), "{records}");
+        let shown = client.get("/api/v1/documents/revocations/default").await?.expect(&[200])?.text();
+        ensure!(shown.contains("bob"), "{shown}");
         Ok(())
     })
 }

@@ -68,9 +68,9 @@ fn users_change_their_password_and_nothing_else() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs an earlier release, which `make chaos` builds"]
+#[ignore = "needs an earlier release"]
 fn what_older_nodes_would_not_understand_waits_for_the_upgrade() -> Result<()> {
-    let former = tools::former()?;
+    let former = tools::release("0.12.1")?;
     RUNTIME.block_on(on_own_cluster(
         Options { auth: true, binary: Some(former), ..Options::default() },
         async |cluster| {

@@ -42,7 +42,7 @@ impl Setup<'_> {
 }
 
 fn with_issuer(test: impl AsyncFnOnce(Setup<'_>) -> Result<()>) -> Result<()> {
-    let Some([program]) = tools::find([issuer::PROGRAM])? else { return Ok(()) };
+    let [program] = tools::find([issuer::PROGRAM])?;
     let secrets = issuer::secrets_dir(CLIENT_SECRET)?;
     on_protected_with(&["--secrets-dir", secrets.path().to_str().context("a path")?], async |cluster, root| {
         let issuer = Issuer::start_for(program, REGISTRY).await?;
@@ -65,6 +65,7 @@ fn with_parameter(url: &Url, name: &str, value: &str) -> Url {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn a_login_only_succeeds_in_the_browser_that_began_it() -> Result<()> {
     with_issuer(async |setup| {
         ends_on_another_node_after_a_restart(&setup).await.context("another node")?;
@@ -151,6 +152,7 @@ async fn a_wrong_client_secret_is_a_problem(setup: &Setup<'_>) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn sessions_and_tokens_do_no_more_than_they_should() -> Result<()> {
     with_issuer(async |mut setup| {
         a_session_changes_nothing(&setup).await.context("sessions")?;

@@ -5,9 +5,6 @@
 mod proxies;
 mod stores;
 
-use std::env;
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,10 +13,10 @@ use chaos_tests::balancer::Balancer;
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::fixture::add;
 use chaos_tests::process::{self, Signal};
-use chaos_tests::{scenarios, wait};
+use chaos_tests::{scenarios, tools, wait};
 use tokio::sync::Mutex;
 
-use stores::{Dockerd, Stores, push_arguments, search_path, with};
+use stores::{Dockerd, Stores, push_arguments, with};
 
 /// What the balancer lets pass per second where a push is to be met on its way: the largest layer takes six seconds.
 const SLOW_BYTES_PER_SECOND: u32 = 1 << 20;
@@ -28,6 +25,7 @@ const SLOW_BYTES_PER_SECOND: u32 = 1 << 20;
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn every_client_pushes_to_one_node_and_pulls_from_all() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let cluster = Cluster::start(Options::default()).await.expect("a cluster of three");
@@ -37,6 +35,7 @@ async fn every_client_pushes_to_one_node_and_pulls_from_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn every_client_logs_in_with_a_token_from_the_browser_through_a_balancer_without_affinity() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let pushed = scenarios::sign_on(async |url, name, token| {
@@ -51,7 +50,7 @@ async fn every_client_logs_in_with_a_token_from_the_browser_through_a_balancer_w
 /// turn to the nodes that do not lead: what is on the dying node itself breaks off, and skopeo, for one, does not try
 /// again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 async fn logins_and_pushes_of_clients_survive_the_death_of_the_leader() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await.expect("a cluster of three");
@@ -60,7 +59,7 @@ async fn logins_and_pushes_of_clients_survive_the_death_of_the_leader() {
 }
 
 async fn pushes_beside_kills(cluster: &Cluster) -> anyhow::Result<()> {
-    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
+    let stores = prepared(cluster).await?;
     let password = add(cluster, &["user", "add", "alice", "--admin"]).await?;
     // Otherwise, this test would not see which node leads.
     let open = "kind: access\nrules: [{who: [anonymous], may: audit}]";
@@ -88,6 +87,7 @@ async fn pushes_beside_kills(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Its half of an upload stays behind and is in nobody's way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn a_push_that_was_interrupted_is_tried_again() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let cluster = Cluster::start(Options::default()).await.expect("a cluster of three");
@@ -96,7 +96,7 @@ async fn a_push_that_was_interrupted_is_tried_again() {
 }
 
 async fn interrupted_pushes(cluster: &Cluster) -> anyhow::Result<()> {
-    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
+    let stores = prepared(cluster).await?;
     let slow = Balancer::start_slow(&cluster.urls(), SLOW_BYTES_PER_SECOND).await?;
     let balancer = Balancer::start(&cluster.urls()).await?;
     for client in ["skopeo", "podman", "buildah", "crane"] {
@@ -119,6 +119,7 @@ async fn interrupted_pushes(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Whatever one client has pulled, all others get while the registry that it came from is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_client_pulls_a_cached_image_while_its_registry_is_down() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let upstream = Cluster::start(Options { nodes: 1, ..Options::default() }).await.expect("another registry");
@@ -128,7 +129,7 @@ async fn every_client_pulls_a_cached_image_while_its_registry_is_down() {
 }
 
 async fn cached_pulls(upstream: &Cluster, cluster: &Cluster) -> anyhow::Result<()> {
-    let Some(stores) = prepared(cluster).await? else { return Ok(()) };
+    let stores = prepared(cluster).await?;
     let url = upstream.node(0).url.clone();
     let settings = format!("upstreams: [{{images: hub.example/library/**, repositories: cached/**, url: '{url}'}}]");
     cluster.client().apply(&format!("kind: settings\n{settings}\n")).await?;
@@ -141,37 +142,30 @@ async fn cached_pulls(upstream: &Cluster, cluster: &Cluster) -> anyhow::Result<(
     upstream.node(0).kill();
     tokio::task::spawn_blocking(move || {
         stores.pulled_alike("cached", "skopeo")?;
-        let daemon = match present(&["docker", "dockerd", "containerd", "ctr"])? && may_run_a_daemon()? {
-            true => Some(Dockerd::start(&stores)?),
-            false => None,
-        };
+        let daemon = Dockerd::start(&stores)?;
         for (number, host) in stores.hosts.iter().enumerate() {
             let name = format!("{host}/cached/skopeo:v1");
             let store = stores.empty(&format!("podman-{number}"));
             stores.call("podman", &with(&store, &["pull", "--tls-verify=false", &name]))?;
-            if let Some(daemon) = &daemon {
-                daemon.docker(&["pull", &name])?;
-                daemon.docker(&["rmi", &name])?;
-                daemon.ctr(&["pull", "--plain-http", "--snapshotter", "native", &name])?;
-                daemon.ctr(&["rm", "--sync", &name])?;
-            }
+            daemon.docker(&["pull", &name])?;
+            daemon.docker(&["rmi", &name])?;
+            daemon.ctr(&["pull", "--plain-http", "--snapshotter", "native", &name])?;
+            daemon.ctr(&["rm", "--sync", &name])?;
         }
         Ok(())
     })
     .await?
 }
 
-/// An image, and where it lies for each client; nothing if clients are missing.
-async fn prepared(cluster: &Cluster) -> anyhow::Result<Option<Arc<Stores>>> {
+/// An image, and where it lies for each client.
+async fn prepared(cluster: &Cluster) -> anyhow::Result<Arc<Stores>> {
     let hosts = cluster.urls().iter().map(|url| host_of(url)).collect();
     let prepared = tokio::task::spawn_blocking(move || -> anyhow::Result<_> {
-        if !present(&["buildah", "skopeo", "podman", "crane"])? {
-            return Ok(None);
-        }
+        tools::require(&["buildah", "skopeo", "podman", "crane"])?;
         let stores = Stores::new(hosts)?;
         stores.build_image()?;
         stores.layout()?;
-        Ok(Some(Arc::new(stores)))
+        Ok(Arc::new(stores))
     });
     prepared.await?
 }
@@ -198,60 +192,27 @@ fn host_of(url: &str) -> String {
     url.trim_start_matches("http://").to_owned()
 }
 
-/// Runs each client that is installed; how many pulls were compared. The first URL takes the pushes.
+/// Runs each client; how many pulls were compared. The first URL takes the pushes.
 async fn every_client(urls: Vec<String>, login: Option<String>) -> anyhow::Result<usize> {
     let hosts = urls.iter().map(|url| host_of(url)).collect();
     // Processes are waited for here, so that the balancer's tasks are not.
     tokio::task::spawn_blocking(move || {
-        if !present(&["buildah"])? {
-            return Ok(0);
-        }
+        tools::require(&["buildah", "skopeo", "podman", "crane", "oras", "helm", "regctl", "cosign"])?;
         let mut stores = Stores::new(hosts)?;
         stores.log_in(login)?;
         stores.build_image()?;
-        let mut pulls = 0;
-        if present(&["skopeo"])? {
-            pulls += stores.skopeo().context("skopeo")?;
-        }
-        if present(&["podman"])? {
-            pulls += stores.podman().context("podman")?;
-        }
+        let mut pulls = stores.skopeo().context("skopeo")?;
+        pulls += stores.podman().context("podman")?;
         pulls += stores.buildah().context("buildah")?;
-        if present(&["crane", "oras", "helm", "regctl", "cosign"])? {
-            pulls += stores.crane().context("crane")?;
-            pulls += stores.oras().context("oras")?;
-            pulls += stores.helm().context("helm")?;
-            // These two look at what crane pushed.
-            pulls += stores.regctl().context("regctl")?;
-            pulls += stores.cosign().context("cosign")?;
-        }
-        if present(&["docker", "dockerd", "containerd", "ctr", "skopeo"])? && may_run_a_daemon()? {
-            pulls += stores.docker_and_ctr().context("docker")?;
-        }
+        pulls += stores.crane().context("crane")?;
+        pulls += stores.oras().context("oras")?;
+        pulls += stores.helm().context("helm")?;
+        // These two look at what crane pushed.
+        pulls += stores.regctl().context("regctl")?;
+        pulls += stores.cosign().context("cosign")?;
+        pulls += stores.docker_and_ctr().context("docker")?;
         Ok(pulls)
     })
     .await
     .context("the clients' thread")?
-}
-
-/// Whether these programs are installed. Says what is skipped; in CI nothing may be.
-pub(crate) fn present(programs: &[&str]) -> anyhow::Result<bool> {
-    let path = search_path();
-    let found = |program: &&str| env::split_paths(&path).any(|folder| folder.join(program).is_file());
-    let missing: Vec<_> = programs.iter().copied().filter(|program| !found(program)).collect();
-    if missing.is_empty() {
-        return Ok(true);
-    }
-    skip(&format!("not installed: {}", missing.join(", ")))
-}
-
-fn may_run_a_daemon() -> anyhow::Result<bool> {
-    let user = fs::metadata("/proc/self").context("/proc/self")?.uid();
-    if user == 0 { Ok(true) } else { skip("docker and ctr: dockerd needs root") }
-}
-
-fn skip(reason: &str) -> anyhow::Result<bool> {
-    ensure!(env::var_os("CI").is_none(), "in CI nothing is skipped; {reason}");
-    println!("skipped: {reason}");
-    Ok(false)
 }

@@ -15,16 +15,15 @@ use tokio::process::Command;
 const LAYER_BYTES: usize = 6 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs test tools"]
 async fn a_client_logs_in_pushes_and_pulls_through_each_proxy_of_the_manual_also_while_a_node_is_down() -> Result<()> {
-    if !super::present(&["skopeo"])? {
-        return Ok(());
-    }
+    chaos_tests::tools::require(&["skopeo"])?;
     on_own_cluster(Proxy::cluster_options(), async |cluster| {
         let password = add(cluster, &["user", "add", "alice", "--admin"]).await?;
         let login = format!("alice:{password}");
         let mut proxies = Vec::new();
         for product in [Product::HaProxy, Product::Nginx, Product::Caddy] {
-            proxies.extend(Proxy::start(product, cluster).await?.map(|proxy| (product, proxy)));
+            proxies.push((product, Proxy::start(product, cluster).await?));
         }
         for (product, proxy) in &proxies {
             // The nodes can only know this URL from the headers of the proxy.

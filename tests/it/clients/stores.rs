@@ -4,7 +4,6 @@
 //! nor a daemon that runs on this machine is touched. dockerd is our own as well; `ctr` talks to the
 //! containerd that it runs.
 
-use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -24,12 +23,11 @@ const LAYERS_BYTES: [u64; 3] = [5_000, 300_000, 6 << 20];
 const CALL_LIMIT: Duration = Duration::from_secs(120);
 const DAEMON_START_LIMIT: Duration = Duration::from_secs(60);
 const DAEMON_END_LIMIT: Duration = Duration::from_secs(20);
-/// Debian keeps dockerd where the `PATH` of a plain user does not look.
-const MORE_PATH: &str = ":/usr/local/sbin:/usr/sbin:/sbin";
 
 /// Where the clients keep what they hold, and which registry they talk to.
 pub(super) struct Stores {
     home: TempDir,
+    search_path: String,
     pub(super) hosts: Vec<String>,
     /// `NAME:PASSWORD`, where the registry wants it.
     login: Option<String>,
@@ -39,7 +37,7 @@ impl Stores {
     pub(super) fn new(hosts: Vec<String>) -> anyhow::Result<Self> {
         let home =
             tempfile::Builder::new().prefix("flotilla-clients-").tempdir().context("a folder for the clients")?;
-        let stores = Self { home, hosts, login: None };
+        let stores = Self { home, search_path: tools::search_path()?, hosts, login: None };
         let root = stores.path("").display().to_string();
         let storage = format!("[storage]\ndriver = \"vfs\"\ngraphroot = \"{root}/store\"\nrunroot = \"{root}/run\"\n");
         fs::create_dir_all(stores.path(".config/containers"))?;
@@ -80,7 +78,7 @@ impl Stores {
         command
             .current_dir(home)
             .env_clear()
-            .env("PATH", search_path())
+            .env("PATH", &self.search_path)
             .env("HOME", home)
             .env("XDG_RUNTIME_DIR", home)
             .env("TMPDIR", home)
@@ -446,10 +444,4 @@ pub(super) fn push_arguments(folder: &str, client: &str, host: &str) -> Vec<Stri
     };
     let to = format!("{prefix}{host}/{folder}/{client}:v1");
     first.iter().map(|argument| (*argument).to_owned()).chain([to]).collect()
-}
-
-/// With the programs that `make tools` installed.
-pub(super) fn search_path() -> String {
-    let tools = tools::folder().map_or_else(String::new, |tools| format!(":{}", tools.display()));
-    format!("{}{MORE_PATH}{tools}", env::var("PATH").unwrap_or_default())
 }

@@ -306,6 +306,7 @@ fn forgotten_versions_of_a_block_are_a_gap_that_costs_no_other_event() -> Result
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_hook_that_has_missed_events_reports_a_gap() -> Result<()> {
     let receiver = Receiver::start()?;
     with_secrets(1, &[], async |cluster| {

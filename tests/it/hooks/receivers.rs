@@ -14,7 +14,6 @@ use chaos_tests::{ports, tools};
 use serde_json::json;
 
 use super::{KEY, Receiver, push, tag_all, with_secrets};
-use crate::clients::present;
 use crate::fixture::SOON;
 
 /// A program that appends the image of each event that it accepts to a file.
@@ -75,7 +74,8 @@ impl Program {
 
 /// Each round makes events. While they are on their way, it kills the leader or the receivers.
 fn all_arrive_in_order(rounds: usize, per_round: usize) -> Result<()> {
-    let (Some([program]), true) = (tools::find(["receiver"])?, present(&["webhook"])?) else { return Ok(()) };
+    let [program] = tools::find(["receiver"])?;
+    tools::require(&["webhook"])?;
     with_secrets(3, &[], async |cluster| {
         let client = cluster.client();
         let mut programs = [Program::of_standards(&program, cluster.folder())?, Program::webhook(cluster.folder())?];
@@ -118,18 +118,19 @@ fn all_arrive_in_order(rounds: usize, per_round: usize) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn events_arrive_in_order_although_leaders_and_receivers_are_killed() -> Result<()> {
     all_arrive_in_order(2, 200)
 }
 
 #[test]
-#[ignore = "slow: `make chaos` runs it"]
+#[ignore = "slow"]
 fn ten_thousand_events_arrive_in_order() -> Result<()> {
     all_arrive_in_order(20, 500)
 }
 
 #[test]
-#[ignore = "prints a measurement: `make chaos` runs it"]
+#[ignore = "slow"]
 fn each_push_arrives_before_the_next() -> Result<()> {
     let receiver = Receiver::start()?;
     with_secrets(3, &[], async |cluster| {

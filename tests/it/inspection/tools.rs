@@ -37,7 +37,7 @@ struct Workshop<'a> {
 impl<'a> Workshop<'a> {
     async fn new(cluster: &'a Cluster) -> Result<Self> {
         let host = cluster.node(0).url.trim_start_matches("http://");
-        let shop = Self { folder: cluster.folder(), programs: tools::folder().context("tools")?, host };
+        let shop = Self { folder: cluster.folder(), programs: tools::folder()?, host };
         let mut report = scan(&[OPENSSL], "amd64", 0)["scanner"]["result"].take();
         let package = json!({"PURL": "pkg:apk/alpine/libssl3@3.5.1", "UID": "1"});
         report["Results"][0]["Packages"] = json!([{"Name": "libssl3", "Version": "3.5.1", "Identifier": package}]);
@@ -90,9 +90,10 @@ impl<'a> Workshop<'a> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reports_are_read_however_they_are_attached_and_searched_for_what_runs() -> Result<()> {
     let names = ["etcd", "kube-apiserver", "kubectl", "cosign", "cosign2", "oras", "syft", "trivy", "helm"];
-    let Some([etcd, api_server, kubectl, ..]) = tools::find(names)? else { return Ok(()) };
+    let [etcd, api_server, kubectl, ..] = tools::find(names)?;
     let kubernetes = RUNTIME.block_on(Kubernetes::start([etcd, api_server, kubectl]))?;
     let options =
         Options { nodes: 1, ..Options::with_args(["--kubeconfig", &kubernetes.kubeconfig().display().to_string()]) };
@@ -142,8 +143,9 @@ fn pod(name: &str, image: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn cosign_finds_the_signatures_of_source_and_target_after_a_promotion() -> Result<()> {
-    let Some(_) = tools::find(["cosign", "cosign2"])? else { return Ok(()) };
+    tools::find(["cosign", "cosign2"])?;
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let shop = Workshop::new(cluster).await?;
         let digest = push_for(&cluster.client(), "staging/api", "v1", "amd64").await?.digest;

@@ -104,8 +104,9 @@ async fn classic_signature(cluster: &Cluster, tag: &str) -> Result<(String, Valu
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_real_api_server_admits_each_layout_of_pushed_and_cached_images() -> Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     on_registries_with(Options { webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
         let kubernetes = Kubernetes::start(programs).await?;
         import(origin).await?;
@@ -295,7 +296,7 @@ fn a_signature_of_an_authority_or_a_log_that_the_root_lacks_is_a_problem_at_once
 }
 
 #[test]
-#[ignore = "prints a measurement: `make chaos` runs it"]
+#[ignore = "slow"]
 fn first_reviews_of_keyless_signatures() -> Result<()> {
     with_images(async |cluster| {
         let (api_server, mut times) = (cluster.api_server()?, Vec::<Duration>::new());

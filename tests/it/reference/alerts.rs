@@ -14,8 +14,9 @@ use crate::surface::read;
 const SELECTORS: [&str; 2] = [r#"namespace="flotilla", job="flotilla""#, r#"namespace="flotilla""#];
 
 #[test]
+#[ignore = "needs test tools"]
 fn the_manual_describes_every_alert() -> Result<()> {
-    let Some([helm]) = tools::find(["helm"])? else { return Ok(()) };
+    let [helm] = tools::find(["helm"])?;
     let arguments = "template flotilla . -n flotilla -f ci/everything.yaml --show-only templates/alerts.yaml";
     let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/chart");
     let output = Command::new(helm).current_dir(chart).args(arguments.split(' ')).output()?;

@@ -16,6 +16,7 @@ use crate::fixture::{SOON, has, is_error, want};
 use crate::stand_in::on_registries_with;
 
 #[test]
+#[ignore = "slow"]
 fn images_that_were_pulled_longest_ago_make_room_for_others() -> Result<()> {
     with_upstream(async |origin, proxy, cluster| {
         let quota = "---\nkind: retention\nquotas: [{repositories: 'hub/**', limit: 10MB}]\n";

@@ -86,8 +86,9 @@ fn a_running_registry_is_imported() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn a_docker_registry_with_a_login_is_an_upstream_and_is_imported() -> Result<()> {
-    let Some([program]) = tools::find(["docker-registry"])? else { return Ok(()) };
+    let [program] = tools::find(["docker-registry"])?;
     RUNTIME.block_on(async {
         let folder = tempfile::tempdir()?;
         let place = |name: &str| folder.path().join(name);

@@ -25,11 +25,10 @@ async fn mirrored(cluster: &Cluster, programs: [PathBuf; 2], folder: &Path) -> R
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_mirror_can_require_a_login() -> Result<()> {
-    let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    let programs = tools::find(["containerd", "ctr"])?;
+    namespaces::require()?;
     on_protected(async |cluster, admin| {
         let upstream = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
         let image = node_setup::image(&[10_000])?;
@@ -47,11 +46,10 @@ fn a_mirror_can_require_a_login() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn containerd_uses_the_cluster_as_a_mirror() -> Result<()> {
-    let Some(programs) = tools::find(["containerd", "ctr"])? else { return Ok(()) };
-    if !namespaces::allowed()? {
-        return Ok(());
-    }
+    let programs = tools::find(["containerd", "ctr"])?;
+    namespaces::require()?;
     with_upstream(async |origin, proxy, cluster| {
         let image = node_setup::image(&[10_000; 5])?;
         origin.push("library/app", "v1", &image, Way::Put).await?;

@@ -249,6 +249,7 @@ fn an_index_is_kept_without_the_platforms_that_nobody_asks_for() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_misbehaving_upstream_leaves_nothing_wrong() -> Result<()> {
     with_upstream(async |origin, proxy, cluster| {
         let image = Image::random(&mut rand::rng(), &[3_000_000]);
@@ -323,6 +324,7 @@ fn a_misbehaving_upstream_leaves_nothing_wrong() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pull_continues_when_the_node_that_fetches_dies() -> Result<()> {
     with_upstream(async |origin, proxy, cluster| {
         let image = Image::random(&mut rand::rng(), &[80_000_000]);

@@ -88,8 +88,9 @@ async fn run(command: Command) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn ollama_and_oras_push_a_model_and_pull_it_through_the_cache() -> Result<()> {
-    let Some([ollama, oras]) = tools::find(["ollama", "oras"])? else { return Ok(()) };
+    let [ollama, oras] = tools::find(["ollama", "oras"])?;
     on_registries(async |origin, proxy, cache| {
         let (folder, ports) = (tempfile::tempdir()?, ports::free(2)?);
         let place = |name: &str| folder.path().join(name);

@@ -65,8 +65,9 @@ fn private_storage_is_reached_once_its_upstream_names_it() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs test tools"]
 fn nested_upstreams_and_their_storage_are_reached_through_a_proxy_with_a_login() -> Result<()> {
-    let Some([tinyproxy, distribution]) = tools::find(["tinyproxy", "docker-registry"])? else { return Ok(()) };
+    let [tinyproxy, distribution] = tools::find(["tinyproxy", "docker-registry"])?;
     let (folder, port) = (tempfile::tempdir()?, ports::free(1)?[0]);
     let place = |name: &str| folder.path().join(name);
     fs::write(place("proxy.conf"), format!("Port {port}\nListen 127.0.0.1\nBasicAuth me secret\nLogLevel Connect\n"))?;

@@ -49,7 +49,7 @@ struct ListedCluster {
 }
 
 pub(super) async fn clusters(on: &Installation) -> anyhow::Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let login = on.install("").await?;
     let mut remote = Kubernetes::start(programs).await?;
     on.runs_pushed_image(&login, "local", &[&on.cluster.all[0]]).await?;

@@ -40,7 +40,7 @@ enum Loss {
     Network,
 }
 
-/// What `make test` runs. It checks the order of events, not how long they take.
+/// Checks the order of events, not how long they take.
 pub(super) async fn short(on: &Installation) -> anyhow::Result<()> {
     let login = on.install("admission.enabled=true").await?;
     say("the webhooks deny a pod", webhooks::enforce(on, &login)).await?;

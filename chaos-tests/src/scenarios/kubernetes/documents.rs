@@ -51,8 +51,8 @@ pub(super) async fn documents(on: &Installation) -> anyhow::Result<()> {
     let (first, second) = (json!([nothing_runs, settings]), json!([nothing_runs, {"kind": "access", "rules": []}]));
     let (of_first, of_second) = (["policy/nothing", "settings/default"], ["access/default", "policy/nothing"]);
 
-    install_release(on, "last").await?;
-    say("upgrade from the last release", release(on, &CHART, &first)).await?;
+    install_release(on, "0.13.0").await?;
+    say("upgrade from a release without hooks", release(on, &CHART, &first)).await?;
     has_exactly(on, &of_first).await?;
     let early = json!([{"kind": "hook", "name": "a", "url_file": "a"}]);
     say("refuse what needs the upgrade to be complete", fails_with(on, &early, "flotilla cluster upgrade")).await?;

@@ -37,7 +37,7 @@ pub struct Choice {
     /// The archive of `make image`. Default: an image with the program that the other scenarios run.
     #[arg(long, env = "FLOTILLA_IMAGE")]
     image: Option<PathBuf>,
-    /// The release that `upgrade` begins with, as a folder in `target/tools`: `last` is 0.13.0, and `former` is 0.12.1.
+    /// The release that `upgrade` begins with, by its version. `last` is the previous release, and `former` is 0.12.1.
     #[arg(long, default_value = "last")]
     from: String,
 }
@@ -85,12 +85,17 @@ enum Scenario {
 /// # Errors
 /// It fails.
 pub async fn kubernetes(Choice { scenario, machines, image, from }: Choice, seed: u64) -> anyhow::Result<()> {
-    let Some([helm]) = tools::find(["helm"])? else { return Ok(()) };
+    let [helm] = tools::find(["helm"])?;
+    let from = match from.as_str() {
+        "last" => tools::previous_version()?,
+        "former" => "0.12.1".to_owned(),
+        _ => from,
+    };
     // The short scenario checks an order of events, which must not depend on the speed of this computer.
     let node_grace = Duration::from_secs(if scenario == Scenario::Short { 3600 } else { 50 });
     let began = Instant::now();
     let options = Options { machines, ipv6_only: scenario == Scenario::Ipv6, node_grace };
-    let Some(cluster) = Machines::start(options).await? else { return Ok(()) };
+    let cluster = Machines::start(options).await?;
     println!("start a cluster of {machines} machines ({:.1} s)", began.elapsed().as_secs_f64());
     let mut on = Installation::new(cluster, helm, seed);
     let result = run(scenario, &mut on, image, &from).await;

@@ -21,7 +21,7 @@ const ACCESS: &str = "kind: access\nrules: [{who: [anonymous], may: pull, reposi
 
 pub(super) async fn models(on: &Installation) -> anyhow::Result<()> {
     let needed = ["containerd", "containerd-shim-runc-v2", "docker-registry", "docker-credential-test"];
-    let Some([containerd, shim, distribution, helper]) = tools::find(needed)? else { return Ok(()) };
+    let [containerd, shim, distribution, helper] = tools::find(needed)?;
     let machine = &on.cluster.all[0];
     say("a machine gets containerd 2 and image volumes", async {
         for (program, name) in [(containerd, "containerd"), (shim, "containerd-shim-runc-v2")] {

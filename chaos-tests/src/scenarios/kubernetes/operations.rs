@@ -180,8 +180,7 @@ async fn leaves_nothing(on: &Installation) -> anyhow::Result<()> {
 
 /// Installs the chart and the image of a release in `target/tools`, with the webhooks. Returns the name of the image.
 pub(super) async fn install_release(on: &Installation, release: &str) -> anyhow::Result<String> {
-    let folder = tools::folder().unwrap_or_default().join(release);
-    ensure!(folder.is_dir(), "the release `{release}` is absent: `make chaos-kubernetes` builds `last` and `former`");
+    let folder = tools::release_folder(release)?;
     let chart = folder.join("chart").display().to_string();
     let description = fs::read_to_string(folder.join("chart/Chart.yaml"))?;
     let version = description.lines().find_map(|line| line.strip_prefix("appVersion: ")).context("no version")?;
@@ -191,6 +190,6 @@ pub(super) async fn install_release(on: &Installation, release: &str) -> anyhow:
     images::write_archive(&images::flotilla(&folder.join("flotilla"))?, &name, &archive)?;
     on.cluster.load(&archive, &name).await?;
     on.apply(&chart, &format!("{ADMISSION},image.tag={tag}")).await?;
-    say(&format!("install the {release} release"), settled(on)).await?;
+    say(&format!("install release {release}"), settled(on)).await?;
     Ok(name)
 }

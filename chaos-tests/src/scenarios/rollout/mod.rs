@@ -79,7 +79,7 @@ enum Addresses {
 
 /// Runs the rollouts one after another, and reports all broken promises at the end.
 pub async fn rollout(options: RolloutOptions, seed: u64) -> anyhow::Result<()> {
-    let Some(programs) = tools::find(["etcd", "kube-apiserver", "kubectl"])? else { return Ok(()) };
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = Kubernetes::start(programs).await?;
     let deployed = Deployed::start(options.nodes.into(), &pods::prepare(&kubernetes).await?).await?;
     let (machines, runs) = (options.machines.into(), |part| options.only.is_none_or(|only| only == part));

@@ -27,13 +27,12 @@ pub(super) struct OutsideJudges {
 }
 
 impl OutsideJudges {
-    /// `None` if the programs are not installed.
-    pub(super) async fn find() -> Result<Option<Self>> {
-        let Some([regctl, cosign]) = tools::find(["regctl", "cosign"])? else { return Ok(None) };
+    pub(super) async fn find() -> Result<Self> {
+        let [regctl, cosign] = tools::find(["regctl", "cosign"])?;
         let judges = Self { regctl, cosign, folder: tempfile::tempdir()? };
         fs::write(judges.folder.path().join("root.json"), EMPTY_ROOT)?;
         judges.run(&judges.cosign, "generate-key-pair").await?;
-        Ok(Some(judges))
+        Ok(judges)
     }
 
     pub(super) async fn sign(&self, url: &str, repository: &str, digest: &str) -> Result<()> {

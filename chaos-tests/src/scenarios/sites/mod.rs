@@ -48,7 +48,7 @@ struct SitePair {
 /// # Errors
 /// The follower broke its promise, fetched too much or was too slow, or a hand-over lost a push.
 pub async fn second_site(duration: Duration, seed: u64) -> Result<()> {
-    let Some(judges) = OutsideJudges::find().await? else { return Ok(()) };
+    let judges = OutsideJudges::find().await?;
     let link = SlowLink::lay()?;
     let (a, b) = tokio::try_join!(LinkEnd::A.start_cluster(), LinkEnd::B.start_cluster())?;
     let sites = SitePair { a, b, link };

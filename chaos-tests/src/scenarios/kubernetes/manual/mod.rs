@@ -33,7 +33,7 @@ const CANNOT_RUN: [(&str, &str); 6] = [
 const UPGRADE: &str = "helm upgrade flotilla deploy/chart -n flotilla -f flotilla.yaml";
 
 pub(super) async fn manual(on: &Installation) -> anyhow::Result<()> {
-    let Some(_other) = other_registry(on).await? else { return Ok(()) };
+    let _other = other_registry(on).await?;
     let mut reader = Reader::new(on, &CANNOT_RUN)?;
     quick_start(on, &mut reader).await?;
     let login = install_with_helm(on, &mut reader).await?;
@@ -47,8 +47,8 @@ pub(super) async fn manual(on: &Installation) -> anyhow::Result<()> {
 }
 
 /// `other.example.com`, for the reader and the machines. It also has the images that the manual takes from Docker Hub.
-async fn other_registry(on: &Installation) -> anyhow::Result<Option<Distribution>> {
-    let Some([program]) = tools::find(["docker-registry"])? else { return Ok(None) };
+async fn other_registry(on: &Installation) -> anyhow::Result<Distribution> {
+    let [program] = tools::find(["docker-registry"])?;
     let mut registry = Distribution::at(&program, &on.cluster.path("other"), (on.cluster.address, 80).into())?;
     registry.start().await?;
     for (repository, tag) in [("library/nginx", "alpine"), ("library/alpine", "3")] {
@@ -63,7 +63,7 @@ async fn other_registry(on: &Installation) -> anyhow::Result<Option<Distribution
         // containerd 1.6 ignores a file without a host.
         fs::write(directory.join("hosts.toml"), format!("server = \"{0}\"\n[host.\"{0}\"]\n", registry.url))?;
     }
-    Ok(Some(registry))
+    Ok(registry)
 }
 
 async fn quick_start(on: &Installation, reader: &mut Reader<'_>) -> anyhow::Result<()> {

@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
     }
 
     fn bash(&self, text: &str) -> anyhow::Result<process::Command> {
-        let tools = tools::folder().context("no tools")?;
+        let tools = tools::folder()?;
         let mut command = process::Command::new("bash");
         command.args(["-euo", "pipefail", "-c", text]).current_dir(&self.folder).stdin(Stdio::null()).env_clear();
         command.env("PATH", format!("{}/bin:{}:/usr/bin:/bin", self.folder.display(), tools.display()));

@@ -1,0 +1,81 @@
+//! `gate`: the command behind `make gate`. It works on the clone in the current folder.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Parser;
+use gate::checkout::Checkout;
+use gate::record::Record;
+use gate::steps::Steps;
+use gate::{releases, run};
+
+/// Runs the checks that a release must pass, and keeps their record in gate/records
+#[derive(Debug, Parser)]
+enum Command {
+    /// Run the steps that are due. Exits with 1 if one has failed, or cannot run on this machine
+    Run(run::Selection),
+    /// Show the result of each step
+    Status,
+    /// Release without a step, or without one seed of a search
+    Waive {
+        /// The name of the step
+        step: String,
+        /// Only waive this seed; the step runs again without it
+        #[arg(long)]
+        seed: Option<u64>,
+        /// What was not shown, and why that is acceptable. The manual shows this to users
+        #[arg(long)]
+        reason: String,
+    },
+    /// Check that the record is complete, and is for the sources of the last commit
+    Check,
+}
+
+fn main() -> ExitCode {
+    let command = Command::parse();
+    match std::env::current_dir().map_err(Into::into).and_then(|root| execute(command, &Checkout::at(root))) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn execute(command: Command, checkout: &Checkout) -> Result<bool> {
+    match command {
+        Command::Run(selection) => return run::run(checkout, &selection),
+        Command::Status => status(checkout)?,
+        Command::Waive { step, seed, reason } => waive(checkout, &step, seed, &reason)?,
+        Command::Check => {
+            releases::check_candidate(checkout)?;
+            println!("The record is complete, and is for these sources.");
+        }
+    }
+    Ok(true)
+}
+
+fn status(checkout: &Checkout) -> Result<()> {
+    let steps = Steps::read(checkout)?;
+    let record = Record::current(checkout, &steps)?;
+    println!("{:<32} {:<4} {:<6} {:>7} {:>15}  COMMIT", "STEP", "CORE", "RESULT", "SECONDS", "FAILED ATTEMPTS");
+    for (name, entry) in &record.steps {
+        let core = if entry.core { "yes" } else { "" };
+        let seconds = entry.seconds.map(|seconds| seconds.to_string()).unwrap_or_default();
+        let commit = entry.commit.as_deref().unwrap_or_default();
+        println!("{name:<32} {core:<4} {:<6} {seconds:>7} {:>15}  {commit}", entry.result, entry.failed_attempts);
+    }
+    run::print_summary(&record, &steps);
+    Ok(())
+}
+
+fn waive(checkout: &Checkout, name: &str, seed: Option<u64>, reason: &str) -> Result<()> {
+    let _lock = checkout.lock()?;
+    let steps = Steps::read(checkout)?;
+    let mut record = Record::current(checkout, &steps)?;
+    record.entry(name)?.waive(steps.get(name), seed, reason)?;
+    run::save(checkout, &record)?;
+    run::print_summary(&record, &steps);
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! Keeps a release without a complete record out of `releases.toml`, and its tag from being published.
+
+use anyhow::{Context as _, Result, ensure};
+use serde::Deserialize;
+
+use crate::checkout::Checkout;
+use crate::record::Record;
+use crate::steps::Steps;
+
+/// The releases from before the gate. Every other one needs a record.
+const WITHOUT_RECORD: [&str; 15] = [
+    "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0",
+    "0.12.1", "0.13.0", "0.14.0",
+];
+
+#[derive(Deserialize)]
+struct Releases {
+    release: Vec<Release>,
+}
+
+#[derive(Deserialize)]
+struct Release {
+    version: String,
+    commit: String,
+}
+
+/// Whether `releases.toml` has this version.
+pub fn is_released(checkout: &Checkout, version: &str) -> Result<bool> {
+    Ok(releases(checkout)?.iter().any(|release| release.version == version))
+}
+
+/// Checks that each step in the record of each release has passed, or is waived with a reason. This only reads files.
+pub fn check_records(checkout: &Checkout) -> Result<()> {
+    for release in gated(checkout)? {
+        complete_record(checkout, &release.version)?;
+    }
+    Ok(())
+}
+
+/// Checks that the commit of each release has the sources of its record. This needs the history of the repository.
+pub fn check_sources(checkout: &Checkout) -> Result<()> {
+    for release in gated(checkout)? {
+        has_sources(checkout, &complete_record(checkout, &release.version)?, &release.commit)?;
+    }
+    Ok(())
+}
+
+/// Checks that the last commit may be tagged and published.
+pub fn check_candidate(checkout: &Checkout) -> Result<()> {
+    checkout.clean_commit()?;
+    let record = complete_record(checkout, &checkout.version()?)?;
+    has_sources(checkout, &record, "HEAD")?;
+    for step in Steps::read(checkout)?.all {
+        let is_listed = record.steps.get(&step.name).is_some_and(|entry| entry.core == step.core);
+        ensure!(is_listed, "the step {} is not in the record as it is listed now: run `make gate`", step.name);
+    }
+    Ok(())
+}
+
+fn releases(checkout: &Checkout) -> Result<Vec<Release>> {
+    Ok(checkout.read_toml::<Releases>("releases.toml")?.release)
+}
+
+fn gated(checkout: &Checkout) -> Result<Vec<Release>> {
+    let mut releases = releases(checkout)?;
+    releases.retain(|release| !WITHOUT_RECORD.contains(&release.version.as_str()));
+    Ok(releases)
+}
+
+fn complete_record(checkout: &Checkout, version: &str) -> Result<Record> {
+    let record = Record::read(checkout, version)?;
+    let record = record.with_context(|| format!("{} is missing: run `make gate`", Record::path(version)))?;
+    let objections = record.objections();
+    ensure!(objections.is_empty(), "{version} has not passed the gate: {}", objections.join("; "));
+    Ok(record)
+}
+
+fn has_sources(checkout: &Checkout, record: &Record, commit: &str) -> Result<()> {
+    ensure!(
+        checkout.sources(commit)? == record.sources,
+        "the sources of {commit} differ from those in the record of {}: run `make gate`, and commit the record",
+        record.version
+    );
+    Ok(())
+}
