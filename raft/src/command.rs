@@ -18,7 +18,7 @@ use crate::cursor::Cursor;
 use crate::level;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
-use crate::records::Referrer;
+use crate::referrer::Referrer;
 use crate::reported::ReportChange;
 use crate::rules::{RuleSet, SpaceRules};
 use crate::secrets::{EndedRecords, HeldSecrets};

@@ -28,6 +28,7 @@ mod promises;
 mod raft_log;
 mod records;
 pub mod recovery;
+mod referrer;
 pub mod registry;
 mod reported;
 mod row_cache;

@@ -8,6 +8,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{RepositoryName, Tag};
+pub use crate::referrer::Referrer;
 use crate::rules::{RuleSet, Rules, SpaceRules};
 pub use crate::tag_push::TagPush;
 use crate::wire;
@@ -94,19 +95,6 @@ pub struct LinkRecord {
     /// How many of the uses are by deleted manifests, as far as they were deleted at level 2 or higher.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub former_uses: u64,
-}
-
-/// A manifest in the list of its subject's referrers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Referrer {
-    /// Its media type.
-    pub media_type: String,
-    /// Its size in bytes.
-    pub size: u64,
-    /// Its artifact type.
-    pub artifact_type: Option<String>,
-    /// Its annotations.
-    pub annotations: Vec<(String, String)>,
 }
 
 /// The value of a tag from one revision on.
