@@ -368,7 +368,7 @@ fn a_certificate_that_ends_soon_and_has_the_wrong_name() -> Result<()> {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "needs test tools"]
 fn nodes_with_another_clock_and_another_secret_file() -> Result<()> {
     on(Options { clocks: true, ..Options::default() }, async |cluster, views| {
         let (file, common) = (cluster.folder().join("own.secret"), fs::read_to_string(cluster.secret_file())?);

@@ -1,4 +1,5 @@
-//! Retention and a reporter with an API server that refuses lists: because it is starting, or because a role is outdated.
+//! Retention and a reporter with an API server that misleads: it is starting, a role is outdated, or a pod's status names
+//! another repository.
 
 use actix_web::{HttpRequest, HttpResponse};
 use anyhow::{Result, ensure};
@@ -29,8 +30,8 @@ fn started(request: &HttpRequest, may_list_revisions: bool) -> Option<HttpRespon
     Some(HttpResponse::Ok().json(body))
 }
 
-#[test]
-fn a_starting_api_server_stops_retention_and_an_outdated_role_only_says_what_to_grant() -> Result<()> {
+/// Runs a test on a node whose API server is a stand-in. The test also gets the path of the kubeconfig.
+fn with_api_server(test: impl AsyncFnOnce(&Cluster, &Proxy, &str) -> Result<()>) -> Result<()> {
     RUNTIME.block_on(async {
         let api_server = Proxy::start("")?;
         api_server.now(|_| status(403));
@@ -40,8 +41,43 @@ fn a_starting_api_server_stops_retention_and_an_outdated_role_only_says_what_to_
         let clusters = format!("clusters: [{{name: a, cluster: {{server: '{}'}}}}]", api_server.url);
         std::fs::write(&kubeconfig, format!("{contexts}\n{clusters}"))?;
         let cluster = Cluster::start(Options { nodes: 1, ..Options::with_args(["--kubeconfig", &kubeconfig]) }).await?;
-        cluster.judged(retain(&cluster, &api_server, &kubeconfig).await)
+        cluster.judged(test(&cluster, &api_server, &kubeconfig).await)
     })
+}
+
+#[test]
+fn the_manifest_that_a_pod_runs_is_kept_although_its_status_names_another_repository() -> Result<()> {
+    with_api_server(async |cluster, api_server, _| {
+        let client = cluster.client();
+        let (running, _) = push_small(cluster, "prod/app", "live").await?;
+        let pod = json!({
+            "metadata": {"name": "web", "namespace": "prod"},
+            "spec": {"containers": [{"name": "a", "image": "reg.example/prod/app:live"}]},
+            "status": {"containerStatuses": [{"name": "a", "imageID": format!("reg.example/staging/app@{}", running.digest)}]},
+        });
+        api_server.now(move |request| {
+            if request.path().ends_with("/pods") {
+                return Some(HttpResponse::Ok().json(json!({"items": [&pod]})));
+            }
+            started(request, true)
+        });
+        let (unused, _) = push_small(cluster, "prod/app", "live").await?;
+        push_small(cluster, "prod/app", "live").await?;
+        let rule = "collect_untagged: [{repositories: '**', after: 1s}]";
+        client.apply(&format!("{{kind: settings, garbage_grace: 1s, history: 1s, {rule}}}")).await?;
+        until_ok(SOON, "the unused manifest is collected", async || {
+            client.post("/api/v1/gc/run").await?.expect(&[200])?;
+            Ok(client.manifest("prod/app", &unused.digest).await?.expect(&[404])?)
+        })
+        .await?;
+        client.manifest("prod/app", &running.digest).await?.expect(&[200])?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_starting_api_server_stops_retention_and_an_outdated_role_only_says_what_to_grant() -> Result<()> {
+    with_api_server(retain)
 }
 
 async fn retain(cluster: &Cluster, api_server: &Proxy, kubeconfig: &str) -> Result<()> {

@@ -17,7 +17,11 @@ fn single() -> Options {
 }
 
 fn on_sites(test: impl AsyncFnOnce(&Cluster, &Cluster) -> Result<()>) -> Result<()> {
-    on_cluster_with(Options { clocks: true, ..single() }, async |source| {
+    on_sites_with(single(), test)
+}
+
+fn on_sites_with(source: Options, test: impl AsyncFnOnce(&Cluster, &Cluster) -> Result<()>) -> Result<()> {
+    on_cluster_with(source, async |source| {
         let follower = Cluster::start(single()).await?;
         follower.judged(test(source, &follower).await)
     })
@@ -227,7 +231,7 @@ fn an_erased_image_does_not_stall_it_but_its_own_rules_do_visibly() -> Result<()
 #[test]
 #[ignore = "needs test tools"]
 fn a_seeded_site_keeps_the_order_of_pushes_and_no_document_reverses_its_take_over() -> Result<()> {
-    on_sites(async |source, follower| {
+    on_sites_with(Options { clocks: true, ..single() }, async |source, follower| {
         let (there, here) = (source.client(), follower.client());
         let large = Image::random(&mut rand::rng(), &[12 << 20]);
         for tag in ["b", "d", "c", "a"] {

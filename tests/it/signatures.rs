@@ -105,6 +105,19 @@ fn an_attestation_is_not_an_approval() -> Result<()> {
 }
 
 #[test]
+fn the_short_name_of_spdx_matches_the_versioned_type_that_github_attests() -> Result<()> {
+    signing(async |it| {
+        let rule = "{images: ['**'], verb: {require: {attested: {type: spdxjson, by: [release]}}}}";
+        let scope = "kind: policy, name: listed, mode: enforce, namespaces: [listed], default: approve";
+        it.client.apply(&format!("{{{scope}, rules: [{rule}]}}")).await?;
+        ensure!(it.admits("listed", APP).await.is_err());
+        let bundle = it.key.bundle(&it.digest, "https://spdx.dev/Document/v2.3", &json!({}))?;
+        attach(&it.client, "app", Some(&it.digest), BUNDLE, &bundle).await?;
+        it.admits("listed", APP).await
+    })
+}
+
+#[test]
 fn a_digest_after_the_tag_lifts_no_requirement() -> Result<()> {
     on_registries_with(single(), async |origin, proxy, cluster| {
         let it = Signing::on(cluster, &settings(&proxy.url, NAMES)).await?;

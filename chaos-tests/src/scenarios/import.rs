@@ -24,7 +24,7 @@ const REPOSITORIES: usize = 50;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const HALF_WITHIN: Duration = Duration::from_secs(600);
 
-/// Imports this many images from a `docker-registry`. Skipped if it is not installed.
+/// Imports this many images from a `docker-registry`.
 ///
 /// # Errors
 /// An image differs afterwards, or a client could not pull from the other registry in the meantime.
