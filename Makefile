@@ -67,13 +67,13 @@ TRIAL ?= $(TARGET_DIR)/flotilla-trial
 trial: ## Build an optimized program that is quick to build again after an edit: target/flotilla-trial
 	CARGO_INCREMENTAL=1 cargo build --release --locked --bin flotilla --features '$(FEATURES)'
 # It is not the release build, and may have planted bugs, so nobody must find it in its place.
-	cp --remove-destination $(RELEASE)/flotilla $(TRIAL)
+	cp --remove-destination $(RELEASE)/flotilla '$(TRIAL)'
 	rm $(RELEASE)/flotilla
 
 tools: ## Install missing programs that the tests need (NO_INSTALL=1: only report them)
 	$(call timed,install the test tools,.ci/tools $(TOOLS_OPTION))
 
-former: ## Build release 0.12.1 for the tests of upgrades
+former: ## Build release 0.12.1, which the tests of old levels and `make release` need
 	tests/tools/build-release 0.12.1
 
 setup: tools

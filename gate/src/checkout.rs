@@ -19,8 +19,8 @@ pub const RECORDS: &str = "gate/records";
 /// The page of the manual that shows the newest record.
 pub const MANUAL_PAGE: &str = "docs/compatibility.md";
 
-/// What may be edited while the gate runs, as pathspecs of git.
-const NOT_CODE: [&str; 3] = [":!gate/records", ":!docs", ":!*.md"];
+/// What may be edited while the gate runs, as pathspecs of git. The build of the fuzzers updates their lock file by itself.
+const NOT_CODE: [&str; 4] = [":!gate/records", ":!docs", ":!*.md", ":!fuzz/Cargo.lock"];
 
 /// A clone of the repository.
 #[derive(Debug)]
@@ -38,6 +38,11 @@ impl Checkout {
     /// The clone in this folder.
     pub fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
+    }
+
+    /// The clone that contains the current folder.
+    pub fn current() -> Result<Self> {
+        Ok(Self::at(Self::at(".").git(&["rev-parse", "--show-toplevel"])?))
     }
 
     /// Its top folder.
@@ -116,10 +121,16 @@ impl Checkout {
         Ok(format!("sha256:{}", hex::encode(Sha256::digest(files))))
     }
 
-    /// Whether anything but the gate's own output has been committed since a commit. It has if that commit is unknown here.
+    /// Whether code has been committed since a commit. It has if that commit is unknown here.
     pub fn has_changed_since(&self, commit: &str) -> bool {
-        let [records, manual] = [RECORDS, MANUAL_PAGE].map(|path| format!(":!{path}"));
-        self.git(&["diff", "--quiet", commit, "HEAD", "--", &records, &manual]).is_err()
+        let mut arguments = vec!["diff", "--quiet", commit, "HEAD", "--"];
+        arguments.extend(NOT_CODE);
+        self.git(&arguments).is_err()
+    }
+
+    /// Whether a file is as the last commit has it.
+    pub fn is_committed(&self, path: &str) -> Result<bool> {
+        Ok(self.git(&["status", "--porcelain", "--untracked-files=all", "--", path])?.is_empty())
     }
 
     fn git(&self, arguments: &[&str]) -> Result<String> {

@@ -1,17 +1,17 @@
-//! `gate`: the command behind `make gate`. It works on the clone in the current folder.
+//! `gate`: the command behind `make gate`. It works on the clone that contains the current folder.
 
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Parser;
 use gate::checkout::Checkout;
-use gate::record::Record;
-use gate::steps::Steps;
+use gate::record::{Entry, Record};
+use gate::steps::{Step, Steps};
 use gate::{releases, run};
 
 /// Runs the checks that a release must pass, and keeps their record in gate/records
 #[derive(Debug, Parser)]
-enum Command {
+enum GateCommand {
     /// Run the steps that are due. Exits with 1 if one has failed, or cannot run on this machine
     Run(run::Selection),
     /// Show the result of each step
@@ -27,13 +27,18 @@ enum Command {
         #[arg(long)]
         reason: String,
     },
-    /// Check that the record is complete, and is for the sources of the last commit
+    /// Withdraw the waivers of a step, so that it runs again in full
+    Unwaive {
+        /// The name of the step
+        step: String,
+    },
+    /// Check that the last commit may be tagged: it has a complete record for its sources
     Check,
 }
 
 fn main() -> ExitCode {
-    let command = Command::parse();
-    match std::env::current_dir().map_err(Into::into).and_then(|root| execute(command, &Checkout::at(root))) {
+    let command = GateCommand::parse();
+    match Checkout::current().and_then(|checkout| execute(command, &checkout)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -43,12 +48,15 @@ fn main() -> ExitCode {
     }
 }
 
-fn execute(command: Command, checkout: &Checkout) -> Result<bool> {
+fn execute(command: GateCommand, checkout: &Checkout) -> Result<bool> {
     match command {
-        Command::Run(selection) => return run::run(checkout, &selection),
-        Command::Status => status(checkout)?,
-        Command::Waive { step, seed, reason } => waive(checkout, &step, seed, &reason)?,
-        Command::Check => {
+        GateCommand::Run(selection) => return run::run(checkout, &selection),
+        GateCommand::Status => status(checkout)?,
+        GateCommand::Waive { step, seed, reason } => {
+            change(checkout, &step, |entry, step| entry.waive(step, seed, &reason))?;
+        }
+        GateCommand::Unwaive { step } => change(checkout, &step, |entry, _| entry.unwaive())?,
+        GateCommand::Check => {
             releases::check_candidate(checkout)?;
             println!("The record is complete, and is for these sources.");
         }
@@ -70,11 +78,12 @@ fn status(checkout: &Checkout) -> Result<()> {
     Ok(())
 }
 
-fn waive(checkout: &Checkout, name: &str, seed: Option<u64>, reason: &str) -> Result<()> {
+/// Changes the entry of a step, which may no longer be listed.
+fn change(checkout: &Checkout, name: &str, edit: impl FnOnce(&mut Entry, Option<&Step>) -> Result<()>) -> Result<()> {
     let _lock = checkout.lock()?;
     let steps = Steps::read(checkout)?;
     let mut record = Record::current(checkout, &steps)?;
-    record.entry(name)?.waive(steps.get(name), seed, reason)?;
+    edit(record.entry(name)?, steps.get(name))?;
     run::save(checkout, &record)?;
     run::print_summary(&record, &steps);
     Ok(())

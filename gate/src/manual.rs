@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 
 use crate::checkout::{Checkout, MANUAL_PAGE, RECORDS};
 use crate::record::{Outcome, Record};
+use crate::releases;
 
 const BEGIN: &str = "<!-- generated: gate -->\n";
 const END: &str = "<!-- end -->";
@@ -22,24 +23,38 @@ pub fn expected_page(checkout: &Checkout) -> Result<String> {
     let markers = || format!("{MANUAL_PAGE} needs the lines {} and {END}", BEGIN.trim());
     let (before, rest) = page.split_once(BEGIN).with_context(markers)?;
     let (_, after) = rest.split_once(END).with_context(markers)?;
-    let text = match newest_record(checkout)? {
-        Some(record) => describe(&record)?,
-        None => "The gate has not run for any release yet.\n".to_owned(),
-    };
+    let mut parts = Vec::new();
+    for record in shown_records(checkout)? {
+        parts.push(describe(&record)?);
+    }
+    let text =
+        if parts.is_empty() { "The gate has not run for any release yet.\n".to_owned() } else { parts.join("\n") };
     Ok(format!("{before}{BEGIN}{text}{END}{after}"))
 }
 
-fn newest_record(checkout: &Checkout) -> Result<Option<Record>> {
+/// The newest record, and that of the newest release if it is another one: that is the version that users run.
+fn shown_records(checkout: &Checkout) -> Result<Vec<Record>> {
+    let current = order(&checkout.version()?);
     let mut versions = Vec::new();
     for file in fs::read_dir(checkout.root().join(RECORDS)).into_iter().flatten() {
-        if let Some(version) = file?.file_name().to_string_lossy().strip_suffix(".toml") {
+        if let Some(version) = file?.file_name().to_string_lossy().strip_suffix(".toml")
+            && order(version) <= current
+        {
             versions.push(version.to_owned());
         }
     }
-    match versions.iter().max_by_key(|version| order(version)) {
-        Some(version) => Record::read(checkout, version),
-        None => Ok(None),
+    versions.sort_by_key(|version| order(version));
+    let mut shown = Vec::new();
+    for version in versions.iter().rev() {
+        let is_released = releases::is_released(checkout, version)?;
+        if shown.is_empty() || is_released {
+            shown.extend(Record::read(checkout, version)?);
+        }
+        if is_released {
+            break;
+        }
     }
+    Ok(shown)
 }
 
 /// Sorts versions by their numbers, and `1.0.0-rc1` before `1.0.0`.

@@ -38,6 +38,8 @@ pub struct Entry {
     pub core: bool,
     /// Its seed, or the first of its seeds.
     pub seed: u32,
+    /// A hash of its commands.
+    pub commands: String,
     /// The commit of its last attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
@@ -117,8 +119,8 @@ impl Record {
         if record.sources != sources {
             record.sources = sources;
             for entry in record.steps.values_mut() {
-                if entry.core && entry.result == Outcome::Passed {
-                    entry.result = Outcome::Open;
+                if entry.core && entry.result != Outcome::Failed {
+                    entry.reopen();
                 }
             }
         }
@@ -169,10 +171,13 @@ impl Record {
         self.steps.retain(|name, entry| steps.get(name).is_some() || entry.has_unfixed_failure());
         for step in &steps.all {
             let entry = self.steps.entry(step.name.clone()).or_default();
-            // It may have passed for earlier sources.
-            if step.core && !entry.core && entry.result == Outcome::Passed {
-                entry.result = Outcome::Open;
+            let commands = step.commands_hash();
+            // A step that becomes part of the core may have passed for earlier sources.
+            let has_changed = entry.commands != commands || (step.core && !entry.core);
+            if has_changed && entry.result == Outcome::Passed {
+                entry.reopen();
             }
+            entry.commands = commands;
             entry.core = step.core;
             entry.seed = seed_of(&self.version, &step.name);
         }
@@ -202,24 +207,34 @@ impl Entry {
     pub fn waive(&mut self, step: Option<&Step>, seed: Option<u64>, reason: &str) -> Result<()> {
         ensure!(
             is_sentence(reason),
-            "users will read the reason: write a sentence that says what was not shown, and why"
+            "users will read the reason: say what was not shown and why, in at least {REASON_WORDS_MIN} words"
         );
         ensure!(self.result != Outcome::Passed, "this step has passed, so there is nothing to waive");
         let reason = Vec::from_iter(reason.split_whitespace()).join(" ");
-        let is_search = step.is_some_and(Step::is_search);
+        let seeds = step.and_then(Step::seeds);
         let Some(seed) = seed else {
             ensure!(
-                !is_search || self.failed_attempts == 0,
+                seeds.is_none() || self.failed_attempts == 0,
                 "a seed of this step has failed: fix it, or name it with --seed, so that the other seeds still run"
             );
             self.result = Outcome::Waived;
             self.reason = Some(reason);
             return Ok(());
         };
-        ensure!(is_search, "this step has only one seed: leave out --seed to waive the whole step");
-        ensure!(seed >= u64::from(self.seed), "the seeds of this step begin with {}", self.seed);
+        let count = seeds.context("this step has only one seed: leave out --seed to waive the whole step")?;
+        let first = u64::from(self.seed);
+        let last = first + count.saturating_sub(1);
+        ensure!((first..=last).contains(&seed), "this step tries the seeds {first} to {last}: name the one in its log");
         self.waived_seeds.retain(|waived| waived.seed != seed);
         self.waived_seeds.push(WaivedSeed { seed, reason });
+        self.reopen();
+        Ok(())
+    }
+
+    /// Withdraws the waivers of the step and of its seeds, so that it runs again.
+    pub fn unwaive(&mut self) -> Result<()> {
+        ensure!(self.result == Outcome::Waived || !self.waived_seeds.is_empty(), "nothing of this step is waived");
+        self.waived_seeds.clear();
         self.reopen();
         Ok(())
     }

@@ -50,8 +50,11 @@ pub fn check_candidate(checkout: &Checkout) -> Result<()> {
     checkout.clean_commit()?;
     let record = complete_record(checkout, &checkout.version()?)?;
     has_sources(checkout, &record, "HEAD")?;
+    let path = Record::path(&record.version);
+    ensure!(checkout.is_committed(&path)?, "commit {path}: the tag goes on the commit that has the record");
     for step in Steps::read(checkout)?.all {
-        let is_listed = record.steps.get(&step.name).is_some_and(|entry| entry.core == step.core);
+        let entry = record.steps.get(&step.name);
+        let is_listed = entry.is_some_and(|entry| entry.core == step.core && entry.commands == step.commands_hash());
         ensure!(is_listed, "the step {} is not in the record as it is listed now: run `make gate`", step.name);
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Runs the steps that are due, and saves the record after each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -34,30 +34,46 @@ struct Run<'a> {
     checkout: &'a Checkout,
     steps: &'a Steps,
     record: Record,
+    /// The commit that the needs were built from.
+    first_commit: String,
     work_folder: PathBuf,
     deadline: Option<Instant>,
     /// The needs that have been tried, and whether each is met.
     needs: BTreeMap<&'a str, bool>,
-    /// Whether a step has stayed open because something is missing here.
-    is_hindered: bool,
+    /// What has kept steps from running here.
+    missing: BTreeSet<String>,
+    /// How long the steps take for which there was no time.
+    postponed: Vec<Duration>,
 }
 
 /// Runs what is due. Returns false if a step has failed, now or earlier, or cannot run on this machine.
 pub fn run(checkout: &Checkout, selection: &Selection) -> Result<bool> {
     let deadline = selection.minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * u64::from(minutes)));
     let _lock = checkout.lock()?;
-    checkout.clean_commit()?;
+    let first_commit = checkout.clean_commit()?;
     let steps = Steps::read(checkout)?;
-    let chosen = if selection.only.is_empty() { steps.all.iter().collect() } else { steps.named(&selection.only)? };
+    let chosen = if selection.only.is_empty() {
+        steps.all.iter().collect()
+    } else {
+        steps.named(&[selection.only.as_slice(), &selection.affected].concat())?
+    };
     let mut record = Record::current(checkout, &steps)?;
     for step in steps.named(&selection.affected)? {
         record.entry(&step.name)?.reopen();
     }
     save(checkout, &record)?;
 
-    let work_folder = checkout.work_folder()?;
-    let mut run =
-        Run { checkout, steps: &steps, record, work_folder, deadline, needs: BTreeMap::new(), is_hindered: false };
+    let mut run = Run {
+        checkout,
+        steps: &steps,
+        record,
+        first_commit,
+        work_folder: checkout.work_folder()?,
+        deadline,
+        needs: BTreeMap::new(),
+        missing: BTreeSet::new(),
+        postponed: Vec::new(),
+    };
     // Open steps come first. Otherwise, one that keeps failing would use up the time of every part.
     let mut open = Vec::new();
     let mut fixed = Vec::new();
@@ -73,7 +89,14 @@ pub fn run(checkout: &Checkout, selection: &Selection) -> Result<bool> {
         run.try_step(step)?;
     }
     print_summary(&run.record, &steps);
-    Ok(!run.is_hindered && run.record.names_with(Outcome::Failed).is_empty())
+    if let Some(shortest) = run.postponed.iter().min() {
+        let (count, shortest) = (run.postponed.len(), humantime::format_duration(*shortest));
+        println!("Steps that did not fit into the time: {count}. The shortest takes {shortest}.");
+    }
+    for missing in &run.missing {
+        println!("Missing here: {missing}.");
+    }
+    Ok(run.missing.is_empty() && run.record.names_with(Outcome::Failed).is_empty())
 }
 
 /// Writes the record, and the page of the manual that shows it.
@@ -105,6 +128,7 @@ pub fn print_summary(record: &Record, steps: &Steps) {
     }
     if !failed.is_empty() {
         println!("Failed: {}. Commit a fix, and `make gate` runs them again.", failed.join(", "));
+        println!("If the cause was outside the code, such as a full disk: make gate AFFECTED='{}'", failed.join(" "));
     }
     if record.objections().is_empty() {
         println!("The record is complete.");
@@ -119,32 +143,24 @@ fn may_be_fixed(checkout: &Checkout, entry: &Entry) -> bool {
 impl<'a> Run<'a> {
     /// Runs a step, if it fits into the time and has what it needs.
     fn try_step(&mut self, step: &'a Step) -> Result<()> {
-        if let Some(missing) = step.needs.iter().find(|need| self.needs.get(need.as_str()) == Some(&false)) {
-            self.leave_open(step, missing);
+        if let Some(need) = step.needs.iter().find(|need| self.needs.get(need.as_str()) == Some(&false)) {
+            println!("{}: stays open, because `{need}` could not be prepared", step.name);
             return Ok(());
         }
         for need in &step.needs {
-            if !self.fits(step) {
-                return Ok(());
-            }
-            if !self.provide(need)? {
-                self.leave_open(step, need);
-                return Ok(());
+            if self.fits(step) && !self.provide(need)? {
+                return self.try_step(step);
             }
         }
-        if self.fits(step) {
-            self.attempt(step)?;
+        if !self.fits(step) {
+            self.postponed.push(step.takes);
+            return Ok(());
         }
-        Ok(())
+        self.attempt(step)
     }
 
     fn fits(&self, step: &Step) -> bool {
         self.deadline.is_none_or(|deadline| Instant::now() + step.takes <= deadline)
-    }
-
-    fn leave_open(&mut self, step: &Step, missing: &str) {
-        println!("{}: not run, because it needs {missing}", step.name);
-        self.is_hindered = true;
     }
 
     /// Builds or finds what steps need, once. Returns whether it is there.
@@ -157,7 +173,9 @@ impl<'a> Run<'a> {
         let script = self.script(&self.steps.needs[need], &format!("need-{need}"), NEED_LIMIT);
         let is_met = script.run()? == Exit::Success;
         if !is_met {
+            println!("preparing {need} has FAILED");
             script.print_log();
+            self.missing.insert(format!("`{need}`, see {}", script.log.display()));
         }
         self.needs.insert(need, is_met);
         Ok(is_met)
@@ -182,12 +200,13 @@ impl<'a> Run<'a> {
             Exit::Success => println!("{name}: passed after {after}"),
             Exit::Failure => println!("{name}: FAILED after {after}"),
             Exit::TimedOut => println!("{name}: FAILED, because it had not ended after {after}"),
-            Exit::ProgramMissing => self.leave_open(step, "a program that is missing"),
+            Exit::ProgramMissing => println!("{name}: stays open, because a program is missing"),
         }
         if exit != Exit::Success {
             script.print_log();
         }
         if exit == Exit::ProgramMissing {
+            self.missing.insert(format!("a program for {name}, see {}", script.log.display()));
             return Ok(());
         }
         // A step may have built changed sources, so its success would prove nothing. A failure always counts.
@@ -198,13 +217,12 @@ impl<'a> Run<'a> {
         save(self.checkout, &self.record)
     }
 
-    /// The current commit, if the product is still the one that has been built.
+    /// The current commit, if the product and its tests are still those that have been built.
     fn unchanged_commit(&self) -> Result<String> {
         let commit = self.checkout.clean_commit()?;
-        ensure!(
-            self.checkout.sources(&commit)? == self.record.sources,
-            "the product has changed while the gate ran: run `make gate` again, which builds it anew"
-        );
+        let has_changed = self.checkout.has_changed_since(&self.first_commit)
+            || self.checkout.sources(&commit)? != self.record.sources;
+        ensure!(!has_changed, "the code has changed while the gate ran: run `make gate` again, which builds it anew");
         Ok(commit)
     }
 

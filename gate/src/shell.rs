@@ -38,8 +38,8 @@ impl Script<'_> {
     /// Runs it to its end.
     pub(crate) fn run(&self) -> Result<Exit> {
         let log = File::create(&self.log).with_context(|| format!("cannot create {}", self.log.display()))?;
-        // `timeout` passes a signal on to all processes of the script. It gets one when the gate dies, even by SIGKILL, so a step
-        // never keeps running beside the next gate.
+        // `timeout` passes a signal on to the process group of the script. It gets one when the gate dies, even by SIGKILL, so
+        // the step does not keep running beside the next gate.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM", "timeout", "--kill-after=20", &self.limit.as_secs().to_string()]);
         command.args(["bash", "-euo", "pipefail", "-c", &self.commands]);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use serde::{Deserialize, Deserializer};
+use sha2::{Digest as _, Sha256};
 
 use crate::checkout::{Checkout, STEPS};
 
@@ -51,9 +52,18 @@ pub struct Step {
 }
 
 impl Step {
-    /// Whether it tries many seeds, and can leave out single ones.
-    pub fn is_search(&self) -> bool {
-        self.run.contains("$SKIP")
+    /// How many seeds it tries, if it is a search: its commands have `--seeds COUNT`, and leave out those in `$SKIP`.
+    pub fn seeds(&self) -> Option<u64> {
+        if !self.run.contains("$SKIP") {
+            return None;
+        }
+        let (_, rest) = self.run.split_once("--seeds ")?;
+        rest.split_whitespace().next()?.parse().ok()
+    }
+
+    /// A short hash of its commands. A result only counts for the commands that it was obtained with.
+    pub fn commands_hash(&self) -> String {
+        hex::encode(&Sha256::digest(&self.run)[..4])
     }
 }
 

@@ -179,8 +179,8 @@ fn after_a_fix_the_failed_core_and_affected_steps_run_again() -> Result<()> {
     assert_eq!(repository.ran(&[], 1)?, "a b c d");
     let seed = repository.entry("b")?.seed;
     fs::remove_file(repository.path("target/b-fails"))?;
-    repository.commit()?;
-    assert_eq!(repository.ran(&[], 1)?, "", "only the record has been committed");
+    repository.change("README.md", "no fix")?;
+    assert_eq!(repository.ran(&[], 1)?, "", "no code has been committed");
 
     repository.change("src/main.rs", "fixed")?;
     assert_eq!(repository.ran(&["--affected", "d"], 0)?, "a d b");
@@ -270,15 +270,21 @@ fn a_failed_step_cannot_be_dropped_but_waived_with_a_reason() -> Result<()> {
 
 #[test]
 fn a_failing_seed_is_waived_by_its_number() -> Result<()> {
-    let repository = Repository::with(&[running("search", r#"[ "$SKIP" = "--skip=$((SEED + 3))" ]"#)])?;
+    let repository = Repository::with(&[running("search", r#"[ "$SKIP" = "--skip=$((SEED + 3))" ] # --seeds 10"#)])?;
     repository.ran(&[], 1)?;
     ensure!(repository.gate(&["waive", "search", "--reason", REASON], 2)?.contains("--seed"));
-    let seed = (u64::from(repository.entry("search")?.seed) + 3).to_string();
+    let first = u64::from(repository.entry("search")?.seed);
+    repository.gate(&["waive", "search", "--seed", &(first + 10).to_string(), "--reason", REASON], 2)?;
+    let seed = (first + 3).to_string();
     repository.gate(&["waive", "search", "--seed", &seed, "--reason", REASON], 0)?;
     repository.gate(&["check"], 2)?;
     repository.ran(&[], 0)?;
+    ensure!(repository.gate(&["check"], 2)?.contains("commit gate/records/1.0.0.toml"));
+    repository.commit()?;
     repository.gate(&["check"], 0)?;
     ensure!(fs::read_to_string(repository.path("docs/compatibility.md"))?.contains(&format!("seed {seed} of search")));
+    repository.gate(&["unwaive", "search"], 0)?;
+    repository.ran(&[], 1)?;
     Ok(())
 }
 
@@ -290,5 +296,44 @@ fn no_result_is_recorded_for_code_that_is_not_committed() -> Result<()> {
     assert_eq!(repository.entry("a")?.result, Outcome::Passed);
     assert_eq!(repository.entry("edits")?.result, Outcome::Open);
     assert_eq!(repository.ran(&[], 2)?, "");
+    Ok(())
+}
+
+#[test]
+fn a_result_only_counts_for_the_commands_and_tests_that_it_was_obtained_with() -> Result<()> {
+    let repository = Repository::with(&[running("b", "step b")])?;
+    repository.ran(&[], 0)?;
+    repository.list(&[running("b", "step b; step more")])?;
+    repository.gate(&["check"], 2)?;
+    assert_eq!(repository.ran(&[], 0)?, "b more");
+
+    let commits =
+        "echo >tests; git add tests; git -c user.name=T -c user.email=t@example.com commit --no-gpg-sign -m tests";
+    repository.list(&[running("b", commits), step("c", "")])?;
+    ensure!(repository.gate(&["run"], 2)?.contains("has changed while the gate ran"));
+    assert_eq!(repository.entry("c")?.result, Outcome::Open);
+    Ok(())
+}
+
+#[test]
+fn a_waived_core_step_is_open_again_for_other_sources() -> Result<()> {
+    let repository = Repository::with(&[])?;
+    repository.gate(&["waive", "a", "--reason", REASON], 0)?;
+    assert_eq!(repository.ran(&[], 0)?, "");
+    repository.change("src/main.rs", "fixed")?;
+    assert_eq!(repository.ran(&[], 0)?, "a");
+    Ok(())
+}
+
+#[test]
+fn the_manual_shows_the_last_release_beside_the_next() -> Result<()> {
+    let repository = Repository::with(&[])?;
+    repository.ran(&[], 0)?;
+    repository.release()?;
+    repository.write("target/a-fails", "")?;
+    repository.change("Cargo.toml", "[workspace.package]\nversion = '1.1.0'")?;
+    repository.ran(&[], 1)?;
+    let page = fs::read_to_string(repository.path("docs/compatibility.md"))?;
+    ensure!(page.contains("1.1.0 has not passed") && page.contains("1.0.0 has passed"), "{page}");
     Ok(())
 }
