@@ -61,6 +61,14 @@ pub struct LifeOptions {
     pub shrink_seconds: u64,
 }
 
+/// The cluster that a sequence runs on.
+#[derive(Clone, Copy)]
+struct Setup {
+    nodes: usize,
+    /// Whether its clocks can be moved, which needs faketime.
+    clocks: bool,
+}
+
 /// How a sequence failed.
 struct Failure {
     /// The number of steps, including the one that failed.
@@ -83,7 +91,13 @@ pub async fn life(options: &LifeOptions, seed: u64) -> Result<()> {
             Box::new(seeds.filter(|seed| !options.skip.contains(seed)).map(generated))
         }
     };
-    run_all(sequences, options.jobs.get(), options.nodes, Duration::from_secs(options.shrink_seconds)).await
+    run_all(
+        sequences,
+        options.jobs.get(),
+        Setup { nodes: options.nodes, clocks: true },
+        Duration::from_secs(options.shrink_seconds),
+    )
+    .await
 }
 
 /// Runs the sequences in `chaos-tests/life`, and those of these seeds, on one node.
@@ -96,7 +110,7 @@ pub async fn scenarios_and_seeds(seeds: &[u64]) -> Result<()> {
         sequences.push(read(&entry?.path())?);
     }
     // Sequences often wait for the cache, so three keep two cores busy.
-    run_all(sequences.into_iter(), 3, 1, Duration::from_secs(60)).await
+    run_all(sequences.into_iter(), 3, Setup { nodes: 1, clocks: true }, Duration::from_secs(60)).await
 }
 
 /// Runs the sequences of these seeds on one node, without the steps that move its clock. That needs no outside program.
@@ -108,11 +122,11 @@ pub async fn seeds_in_real_time(seeds: &[u64]) -> Result<()> {
     for (_, operations) in &mut sequences {
         operations.retain(|operation| !moves_clocks(operation));
     }
-    run_all(sequences.into_iter(), 3, 1, Duration::from_secs(60)).await
+    run_all(sequences.into_iter(), 3, Setup { nodes: 1, clocks: false }, Duration::from_secs(60)).await
 }
 
 fn moves_clocks(operation: &Operation) -> bool {
-    matches!(operation, Operation::Wait(_))
+    matches!(operation, Operation::Wait(_) | Operation::Import | Operation::Remote(_))
 }
 
 fn generated(seed: u64) -> (String, Vec<Operation>) {
@@ -128,12 +142,12 @@ fn read(file: &Path) -> Result<(String, Vec<Operation>)> {
 async fn run_all(
     sequences: impl Iterator<Item = (String, Vec<Operation>)>,
     jobs: usize,
-    nodes: usize,
+    setup: Setup,
     shrink_for: Duration,
 ) -> Result<()> {
     let runs = stream::iter(sequences).map(async |(name, operations)| {
         let began = Instant::now();
-        let result = run(&operations, nodes, true).await;
+        let result = run(&operations, setup, true).await;
         println!("{name}: {} after {:.1?}", if result.is_ok() { "passed" } else { "failed" }, began.elapsed());
         result.err().map(|failure| (name, operations, failure))
     });
@@ -143,7 +157,7 @@ async fn run_all(
     println!("{name}, step {steps}: {error:#}");
     let rule = error.downcast_ref::<Rule>().copied();
     let shrunk = shrink::shrink(operations, shrink_for, async |fewer| {
-        let failure = run(fewer, nodes, false).await.err()?;
+        let failure = run(fewer, setup, false).await.err()?;
         (failure.steps > 0 && failure.error.downcast_ref::<Rule>().copied() == rule).then(|| {
             error = failure.error;
             failure.steps
@@ -156,9 +170,8 @@ async fn run_all(
 }
 
 /// Runs a sequence on a new cluster.
-async fn run(operations: &[Operation], nodes: usize, keeps_logs: bool) -> Result<(), Failure> {
-    let clocks = operations.iter().any(moves_clocks);
-    let mut life = Life::start(nodes, clocks).await.map_err(|error| Failure { steps: 0, error })?;
+async fn run(operations: &[Operation], setup: Setup, keeps_logs: bool) -> Result<(), Failure> {
+    let mut life = Life::start(setup.nodes, setup.clocks).await.map_err(|error| Failure { steps: 0, error })?;
     let mut result = Ok(());
     for operation in operations {
         result = life.step(operation).await.with_context(|| format!("after `{operation}`"));
