@@ -23,8 +23,9 @@ dev: ## Build Flotilla and run three nodes on this machine (ARGS='--nodes 5 --po
 	cargo build $(WORKSPACE) --bin flotilla
 	@exec $(TARGET_DIR)/debug/flotilla dev $(ARGS)
 
-# Tests often wait for an election or a timeout, so one more thread than processors keeps them busy.
-test test-with-tools: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
+# Tests often wait for an election or a timeout, so it takes more threads than processors to keep these busy.
+test: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 2)
+test-with-tools: export RUST_TEST_THREADS ?= $(shell expr $$(nproc) + 1)
 # The backtrace of an error shows little but the async runtime, and pushes the message out of a shortened log.
 test: export RUST_LIB_BACKTRACE = 0
 test: ## Run the tests that need only Flotilla. Installs nothing, needs no root and edits no files

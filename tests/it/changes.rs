@@ -234,9 +234,14 @@ fn a_transaction_changes_all_of_its_tags_or_none() -> Result<()> {
 /// Reads the feed by polls, each at another node, until `count` events have come.
 async fn poll(clients: &[Client], mut since: String, repository: &str, count: usize) -> Result<Vec<Value>> {
     let (mut events, mut turn) = (Vec::new(), 0);
-    let deadline = Instant::now() + Duration::from_secs(30);
+    // The changes are made meanwhile, and how long they take depends on the machine.
+    let mut last_event = Instant::now();
     while events.len() < count {
-        ensure!(Instant::now() < deadline, "{} of {count} events in 30 s", events.len());
+        ensure!(
+            last_event.elapsed() < Duration::from_secs(30),
+            "nothing for 30 s after {} of {count} events",
+            events.len()
+        );
         turn += 1;
         let path = format!("/api/v1/watch?since={since}&repository={repository}&wait=2");
         // A node that was just killed does not answer: the next one goes on.
@@ -246,7 +251,10 @@ async fn poll(clients: &[Client], mut since: String, repository: &str, count: us
         }
         let answer = reply.expect(&[200])?.json();
         since = answer["next"].as_str().context("no next")?.to_owned();
-        events.extend(answer["events"].as_array().context("no events")?.iter().cloned());
+        for event in answer["events"].as_array().context("no events")? {
+            events.push(event.clone());
+            last_event = Instant::now();
+        }
     }
     Ok(events)
 }
