@@ -244,7 +244,7 @@ pub(crate) async fn store(
 /// What a list of referrers shows for a stored manifest, according to its bytes.
 ///
 /// # Errors
-/// Those of [`bytes`].
+/// Those of [`bytes()`].
 pub(super) async fn as_referrer(oci: &Oci, digest: &Digest, record: &ManifestRecord) -> Result<Referrer, HttpError> {
     let bytes = bytes(oci, digest, record).await?;
     let media_type = Some(record.media_type.clone());
