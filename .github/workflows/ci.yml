@@ -10,9 +10,6 @@ on:
 permissions:
   contents: read
 
-env:
-  CARGO_INCREMENTAL: 0
-
 jobs:
   # Together, these are `make ci`.
   test:
