@@ -16,3 +16,43 @@ pub async fn on_behalf_of<T>(actor: Arc<str>, work: impl Future<Output = T>) -> 
 pub fn current() -> Arc<str> {
     CURRENT.try_with(Arc::clone).unwrap_or_default()
 }
+
+/// What stands between the account at the source and the follower in the actor of a copied change. No account has a space in its
+/// name.
+const VIA: &str = " via ";
+
+/// The name of a client without a login within such an actor.
+const ANONYMOUS: &str = "anonymous";
+
+/// The actor of a change that `follower` has copied, such as `robot:ci via follow:main`.
+pub(crate) fn copied(original: &str, follower: &str) -> String {
+    format!("{}{VIA}{follower}", if original.is_empty() { ANONYMOUS } else { original })
+}
+
+/// Who first made a change, at whichever site. Empty for a client without a login.
+pub fn original(actor: &str) -> &str {
+    match actor.rsplit_once(VIA) {
+        Some((ANONYMOUS, _)) => "",
+        Some((original, _)) => original,
+        None => actor,
+    }
+}
+
+/// Who made a change at this site. For a copied one, that is `follow:NAME`.
+pub fn local(actor: &str) -> &str {
+    actor.rsplit_once(VIA).map_or(actor, |(_, follower)| follower)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_actor_of_a_copy_has_both_names() {
+        for account in ["robot:ci", ""] {
+            let actor = copied(account, "follow:a");
+            assert_eq!((original(&actor), local(&actor)), (account, "follow:a"));
+            assert_eq!((original(account), local(account)), (account, account));
+        }
+    }
+}

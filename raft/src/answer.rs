@@ -216,4 +216,15 @@ pub enum Refusal {
     /// A deleted referrer cannot be revived, because its entry in the list of referrers was not kept.
     #[error("this attachment was deleted before the upgrade to 0.14: push it again")]
     ReferrerNotKept,
+    /// The document is a copy of the one at another site. From level 8 on.
+    #[error(
+        "{name} is a copy, because this site follows another one ({follow}): change it there. To end the password or the tokens \
+         of an account here, delete it"
+    )]
+    DocumentCopied {
+        /// The document.
+        name: DocumentName,
+        /// The document that copies it.
+        follow: DocumentName,
+    },
 }

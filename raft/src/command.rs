@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use self::accounts::{AccountsChange, DocumentBatch};
-pub use self::following::{FollowAction, FollowCommand};
+pub use self::following::{FirstRole, FollowAction, FollowCommand, FollowStart};
 use crate::cursor::Cursor;
+use crate::follow::FollowersAction;
 use crate::level;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
@@ -272,6 +273,8 @@ pub enum Command {
         /// Applied only if this is still the revision of the last change to any document about retention.
         retention_revision: u64,
     },
+    /// Changes what is known about the sites that follow this one. From level 8 on.
+    ChangeFollowers(Box<FollowersAction>),
 }
 
 /// The parameters of a [`Command::RollBackTag`].
@@ -347,6 +350,9 @@ const DIGEST_BYTES: usize = 80;
 
 /// The largest size of an encoded tag change, in bytes: the names and two digests.
 const TAG_CHANGE_BYTES: usize = 600;
+
+/// The size of such a change with its origin, in bytes.
+const COPIED_CHANGE_BYTES: usize = TAG_CHANGE_BYTES + 200;
 
 /// One change of a [`Command::ChangeDocuments`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -442,6 +448,7 @@ impl Command {
             Self::ChangeAccounts(_) => "change-accounts",
             Self::RollBackTag(_) => "roll-back-tag",
             Self::DeleteUnneededManifest { .. } => "delete-unneeded-manifest",
+            Self::ChangeFollowers(_) => "change-followers",
         }
     }
 
@@ -476,7 +483,8 @@ impl Command {
             Self::ChangeDelegated { .. } => level::DELEGATIONS,
             Self::ShelveRepository { .. } | Self::ResumeDeletion { .. } | Self::Undo(_) => level::UNDO,
             Self::ChangeReport(_) | Self::RequestReports => level::REPORTERS,
-            Self::Follow(_) => level::FOLLOWS,
+            Self::Follow(command) => command.action.level(),
+            Self::ChangeFollowers(_) => level::SITES,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
             Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
         }
@@ -490,12 +498,20 @@ impl Command {
                 put.bulk_bytes()
             }
             Self::Follow(command) => match &command.action {
-                FollowAction::Store { put, .. } => put.bulk_bytes(),
+                FollowAction::Store { put, .. } | FollowAction::StoreCopy { put, .. } => put.bulk_bytes(),
+                FollowAction::Repeat { changes, .. } => changes.len() * COPIED_CHANGE_BYTES,
+                FollowAction::Documents { change, .. } => change.bulk_bytes(),
                 FollowAction::Advance { changes, .. } => changes.len() * TAG_CHANGE_BYTES,
                 FollowAction::Sweep(manifests) => manifests.len() * PULLED_BYTES,
                 FollowAction::Copied(documents) => documents.len() * PULLED_BYTES,
-                FollowAction::Note { coming, .. } => coming.as_deref().map_or(0, size_of_val),
+                FollowAction::Note { coming, .. } | FollowAction::Progress { coming, .. } => {
+                    coming.as_deref().map_or(0, size_of_val)
+                }
                 _ => 0,
+            },
+            Self::ChangeFollowers(action) => match &**action {
+                FollowersAction::Report { added, removed, .. } => (added.len() + removed.len()) * TAG_CHANGE_BYTES,
+                FollowersAction::Forget(_) | FollowersAction::Ask => 0,
             },
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
             Self::RollBackTag(rollback) => rollback.bulk_bytes(),
@@ -548,12 +564,10 @@ impl Command {
             Self::PutManifest(put) | Self::FetchManifest(put) | Self::RestorePartialManifest { put, .. } => {
                 Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
             }
-            Self::Follow(command) => match &command.action {
-                FollowAction::Store { put, .. } => {
-                    Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
-                }
-                _ => None,
-            },
+            Self::Follow(command) => {
+                let put = command.action.manifest()?;
+                Some(Content { repository: &put.repository, digest: put.digest, size: put.size, body: &put.body })
+            }
             Self::Found { .. }
             | Self::MountBlob { .. }
             | Self::DeleteTag { .. }
@@ -582,6 +596,7 @@ impl Command {
             | Self::DeleteUnneededManifest { .. }
             | Self::Undo(_)
             | Self::ChangeReport(_)
+            | Self::ChangeFollowers(_)
             | Self::RequestReports
             | Self::EvictManifest { .. } => None,
         }

@@ -118,6 +118,12 @@ pub const BLOCKS_FLOOR: u32 = 8;
 /// A repository that is deleted again remembers its earlier deletions, so that restoring the last one reveals nothing of them.
 pub const EARLIER_DELETIONS: u32 = 8;
 
+/// Sites know which of them led last, accounts and blocks are copied in order, and copied changes keep their origin.
+pub const SITES: u32 = 8;
+
+/// A deleted manifest cannot be pushed with another media type while it is kept for history.
+pub const KEPT_MEDIA_TYPES: u32 = 8;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -18,6 +18,7 @@ pub mod consensus;
 mod consensus_tests;
 mod cursor;
 pub mod follow;
+mod follow_records;
 pub mod json;
 pub mod level;
 pub mod machine;
@@ -25,6 +26,7 @@ mod member;
 pub mod names;
 pub mod network;
 mod promises;
+mod provenance;
 mod raft_log;
 mod records;
 pub mod recovery;
@@ -59,11 +61,12 @@ pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
 pub use promises::{Pin, Promises};
+pub use provenance::{ChangeNotes, CopyOrigin, OriginalChange, Provenance};
 pub use records::{
     Candidate, Change, Changed, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Referrer,
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
-pub use registry::{Holding, Registry, Replicas, Untagged, Whereabouts};
+pub use registry::{Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
 pub use reported::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, SHORT_ROUND, Task, TaskRecord, Tasks};

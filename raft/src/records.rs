@@ -8,6 +8,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{RepositoryName, Tag};
+use crate::provenance::{ChangeNotes, Provenance};
 pub use crate::referrer::Referrer;
 use crate::rules::{RuleSet, Rules, SpaceRules};
 pub use crate::tag_push::TagPush;
@@ -126,6 +127,9 @@ pub struct Lineage {
     pub push: Option<TagPush>,
     /// If an undo made it: the revision of the version that it repeats, or 0 if there was none.
     pub repeats: Option<u64>,
+    /// How the change came to this site.
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub provenance: Provenance,
 }
 
 /// The kind of a change.
@@ -141,6 +145,8 @@ pub enum Changed {
     ManifestDelete,
     /// A tag was pushed again with the same manifest. Only followers are told.
     TagRenew,
+    /// A blob has arrived after a manifest that names it. Only followers are told. From level 8 on.
+    LateBlob,
 }
 
 /// A change of a tag or a manifest.
@@ -160,6 +166,9 @@ pub struct Change {
     pub actor: String,
     /// When it was made, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
+    /// What followers, hooks and undos need besides.
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub notes: ChangeNotes,
 }
 
 /// What the state knows about a digest.
@@ -254,6 +263,9 @@ pub struct RepositoryDeletion {
     pub time_ms: u64,
     /// Who deleted the repository.
     pub actor: String,
+    /// If a follower has copied it: the number of the deletion at the source ([`ChangeNotes::deletion`]).
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub at_source: Option<u64>,
 }
 
 impl RepositoryDeletion {
@@ -344,6 +356,9 @@ pub struct DocumentVersion {
     pub time_ms: u64,
     /// Who made the change.
     pub actor: String,
+    /// How the change came to this site.
+    #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
+    pub provenance: Provenance,
 }
 
 /// The rules about space.

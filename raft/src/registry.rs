@@ -27,6 +27,7 @@ use crate::state_machine::{keys, long_rows};
 use crate::state_store::AppliedRow;
 use crate::wire::{self, Kind};
 
+pub use follows::PostponedManifest;
 pub use garbage::{Holding, Untagged, Whereabouts};
 pub use replicas::Replicas;
 

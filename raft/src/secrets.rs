@@ -19,6 +19,15 @@ pub const ENDED_MAX: usize = 4000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fingerprint(pub [u8; 8]);
 
+impl Fingerprint {
+    /// What is recorded when its secret ends or is revived, after `earlier` such changes. The first mark is the fingerprint itself.
+    ///
+    /// Records only grow, so two sites can merge them in any order: a secret has ended if the number of its marks is odd.
+    pub fn mark(self, earlier: u64) -> Self {
+        Self((u64::from_be_bytes(self.0) ^ earlier.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_be_bytes())
+    }
+}
+
 impl fmt::Display for Fingerprint {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{:016x}", u64::from_be_bytes(self.0))
@@ -59,7 +68,7 @@ pub struct HeldSecrets {
 pub struct EndedRecord {
     /// When its personal tokens and sessions were last revoked, in milliseconds since the Unix epoch; 0 if never.
     pub revoked_ms: u64,
-    /// Both fingerprints of each password or token that it has lost, oldest first.
+    /// A [mark](Fingerprint::mark) for both fingerprints of each password or token that it has lost or got back, oldest first.
     pub fingerprints: Vec<Fingerprint>,
 }
 
@@ -79,8 +88,11 @@ pub enum AccountOrigin {
     Applied,
     /// A backup. Its accounts may share a secret, as they did when it was written.
     Restored,
-    /// Another site, which has applied the rule itself.
+    /// Another site with release 0.14, whose accounts are taken as they are.
     Copied,
+    /// Another site that also says what has ended. Only that counts, and a secret that has ended does not work although an account
+    /// has it.
+    Mirrored,
 }
 
 /// How the rule applies to a change.
@@ -117,11 +129,39 @@ pub trait SecretIndex {
     /// Damaged data.
     fn holders(&self, fingerprint: Fingerprint, limit: usize) -> Result<Vec<DocumentName>, StorageError>;
 
-    /// Whether any account has lost a secret with this fingerprint.
+    /// Whether the record of any account has this mark.
     ///
     /// # Errors
     /// Damaged data.
-    fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError>;
+    fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError>;
+
+    /// How often a secret with this fingerprint has ended or was revived.
+    ///
+    /// # Errors
+    /// Damaged data.
+    fn marks(&self, fingerprint: Fingerprint) -> Result<u64, StorageError> {
+        let mut count = 0;
+        while self.is_recorded(fingerprint.mark(count))? {
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// Whether any account has lost a secret with this fingerprint, and nobody has revived it.
+    ///
+    /// # Errors
+    /// Damaged data.
+    fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
+        Ok(self.marks(fingerprint)? % 2 == 1)
+    }
+
+    /// Whether a secret has ended although this account has it.
+    ///
+    /// # Errors
+    /// Damaged data.
+    fn has_ended_for(&self, account: &DocumentName, secret: AccountSecret) -> Result<bool, StorageError> {
+        Ok(self.has_ended(secret.named)? || (has_tokens(account) && self.has_ended(secret.plain)?))
+    }
 }
 
 /// How many robots with the same token are compared.
@@ -148,7 +188,7 @@ pub fn objections(
     terms: SecretTerms,
 ) -> Result<Vec<SecretObjection>, StorageError> {
     let mut found = Vec::new();
-    if terms.origin == AccountOrigin::Copied {
+    if matches!(terms.origin, AccountOrigin::Copied | AccountOrigin::Mirrored) {
         return Ok(found);
     }
     let changed = BTreeMap::from_iter(accounts.iter().map(|held| (&held.account, &held.secrets)));

@@ -13,19 +13,24 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use crate::answer::{Answer, Outcome, Refusal};
-use crate::command::{AccountsChange, DocumentBatch, FollowAction, FollowCommand};
+use crate::command::{AccountsChange, DocumentBatch, FirstRole, FollowAction, FollowCommand, FollowStart};
 use crate::command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, UndoAction,
     UndoStep,
 };
 use crate::cursor::Place;
-use crate::follow::{FollowLag, FollowRecord, FollowRole, FollowScope, Mirrored, SourcePosition};
+use crate::follow::{
+    CopiedChange, Era, FollowLag, FollowRecord, FollowRole, FollowScope, FollowerIdentity, FollowerRecord,
+    FollowersAction, HistoryMark, Lead, Mirrored, MissingTags, SavedRole, SourcePosition, Standing,
+};
+use crate::follow_records::FollowRecords;
 use crate::level::Levels;
 use crate::member::NodeRecord;
 use crate::network::{
     AnnounceReply, Announcement, BlobCounts, Identity, Introduction, JoinRequest, LogReport, MoveState, Pong,
     ProposeReply, ReadIndexReply,
 };
+use crate::provenance::{ChangeNotes, CopyOrigin, OriginalChange, Provenance};
 use crate::records::{
     BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, Lineage, LinkRecord, ManifestRecord,
     Parents, Referrer, Remains, RepositoryDeletion, RepositoryRecord, RepositorySize, RulesRecord, ShelvedBlob,
@@ -294,7 +299,7 @@ fn report_change() -> ReportChange {
 fn rows_for_undoing_and_for_reports_keep_their_form() {
     let tag = TagRecord { digest: digest("m"), revision: 9, time_ms: 5, actor: "alice".into(), restored_from: Some(4) };
     golden("row-tag-restored", Kind::Row, &tag);
-    let lineage = Lineage { push: Some(tag.push()), repeats: Some(4) };
+    let lineage = Lineage { push: Some(tag.push()), repeats: Some(4), provenance: Provenance::Own };
     golden(
         "row-version-restored",
         Kind::Row,
@@ -306,7 +311,11 @@ fn rows_for_undoing_and_for_reports_keep_their_form() {
         &BlobRecord { holders: Holders { shelved: 2, ..Holders::default() }, ..BlobRecord::default() },
     );
     golden("row-shelved", Kind::Row, &ShelvedBlob { inline: true, uses: 2 });
-    golden("row-deletion", Kind::Row, &RepositoryDeletion { began: 4, ended: 6, time_ms: 5, actor: "alice".into() });
+    golden(
+        "row-deletion",
+        Kind::Row,
+        &RepositoryDeletion { began: 4, ended: 6, time_ms: 5, actor: "alice".into(), at_source: None },
+    );
     let ReportChange { facts, added, .. } = report_change();
     golden(
         "row-report-head",
@@ -373,8 +382,136 @@ fn commands_and_rows_for_following_keep_their_form() {
                 may_delete: false,
                 advanced: 6,
                 reached_ms: 7,
+                standing: Standing::default(),
             });
-    golden("row-follows", Kind::Row, &records.to_vec());
+    golden("row-follows", Kind::Row, &FollowRecords(records.to_vec()));
+}
+
+fn lead() -> Lead {
+    Lead { number: 3, is_take_over: true, time_ms: 5, site: Uuid::from_u128(9), by: "user:root".into() }
+}
+
+fn copy_origin() -> CopyOrigin {
+    let original = OriginalChange { site: Uuid::from_u128(9), place: Place { revision: 4, number: 1 }, time_ms: 5 };
+    let notes = ChangeNotes { provenance: Provenance::Copied(original), deletion: Some(4) };
+    CopyOrigin { actor: Some("robot:ci".into()), notes }
+}
+
+fn follower() -> FollowerIdentity {
+    let scope = FollowScope(vec!["prod/**".into()]);
+    FollowerIdentity { cluster: Uuid::from_u128(8), account: "robot:b".into(), groups: vec!["sites".into()], scope }
+}
+
+pub(crate) fn follower_commands() -> Vec<Command> {
+    let ReportChange { added, removed, .. } = report_change();
+    let report = FollowersAction::Report { key: "b".into(), follower: follower(), base: 2, added, removed };
+    let actions = [report, FollowersAction::Forget("b".into()), FollowersAction::Ask];
+    actions.map(|action| Command::ChangeFollowers(Box::new(action))).into()
+}
+
+#[test]
+fn commands_for_two_sites_keep_their_form() {
+    let name: crate::DocumentName = "follow/a".parse().expect("a name");
+    let source = Uuid::from_u128(9);
+    let scope = FollowScope(vec!["prod/**".into()]);
+    let position = SourcePosition { revision: 8, changed_ms: 5 };
+    let known = Some(HistoryMark { position, era: 7 });
+    let Some((_, Command::PutManifest(put))) = commands().into_iter().find(|(_, it)| it.name() == "put-manifest")
+    else {
+        panic!("no manifest");
+    };
+    let Some(Command::ChangeAccounts(change)) = account_commands().pop() else { panic!("no accounts") };
+    let repository = put.repository.clone();
+    let copied = CopiedChange {
+        repository: repository.clone(),
+        change: Mirrored::Manifest(digest("m"), false),
+        origin: copy_origin(),
+        is_running: true,
+    };
+    let clusters = vec!["eu".to_owned()];
+    let role = FollowRole::Leading;
+    let saved =
+        SavedRole { scope: scope.clone(), role, lead: lead(), source: Some(source), clusters: clusters.clone() };
+    let mut actions = vec![
+        FollowAction::Restore(saved),
+        FollowAction::Learn { lead: lead(), clusters, caches: scope.clone(), is_other_older: true },
+        FollowAction::TakeOver { above: 2 },
+        FollowAction::Succeed { number: 3 },
+        FollowAction::KeepLeading,
+        FollowAction::Yield { scope: scope.clone(), to: lead() },
+        FollowAction::LeaveOut(repository.clone()),
+        FollowAction::StoreCopy { put, time_ms: 5, is_partial: true, origin: copy_origin() },
+        FollowAction::Repeat { base: 2, changes: vec![copied], position: Some(position), known },
+        FollowAction::Documents { change, origins: vec![(name.clone(), copy_origin())], known },
+        FollowAction::Progress {
+            lag: FollowLag::default(),
+            coming: None,
+            missing: MissingTags { names: vec!["prod/app:v1".into()], total: 2 },
+        },
+        FollowAction::Erase(repository),
+    ];
+    for first in [FirstRole::Leading, FirstRole::Joining, FirstRole::Following] {
+        let caches = FollowScope(vec!["prod/hub/**".into()]);
+        actions.push(FollowAction::Define { document: 3, scope: scope.clone(), caches, copies_accounts: true, first });
+    }
+    for start in [FollowStart::At(position), FollowStart::Comparing, FollowStart::Discarding] {
+        actions.push(FollowAction::Begin { source, lead: lead(), caches: scope.clone(), known, start });
+    }
+    let command = |action| Command::Follow(Box::new(FollowCommand { name: name.clone(), since: 4, action }));
+    golden("commands-sites", Kind::Entry, &Vec::from_iter(actions.into_iter().map(command)));
+    golden("commands-followers", Kind::Entry, &follower_commands());
+}
+
+#[test]
+fn rows_for_two_sites_keep_their_form() {
+    let scope = FollowScope(vec!["prod/**".into()]);
+    let standing = Standing {
+        lead: lead(),
+        caches: Some(scope.clone()),
+        copies_accounts: true,
+        source_caches: scope.clone(),
+        known: Some(HistoryMark { position: SourcePosition { revision: 8, changed_ms: 5 }, era: 7 }),
+        clusters: vec!["eu".into()],
+        is_other_older: true,
+        has_own_images: false,
+        left_out: Some("prod/hub/redis".parse().expect("a name")),
+    };
+    let roles = [
+        FollowRole::Joining(Some("it has other images".into())),
+        FollowRole::Superseded { scope: scope.clone(), by: lead() },
+        FollowRole::Released,
+    ];
+    let records = roles.map(|role| FollowRecord {
+        standing: standing.clone(),
+        ..FollowRecord::new("follow/a".parse().expect("a name"), scope.clone(), role)
+    });
+    golden("row-follows-standing", Kind::Row, &FollowRecords(records.into()));
+    golden("row-eras", Kind::Row, &vec![Era { began: 4, id: 7, previous_ms: 5 }]);
+    golden("row-follower", Kind::Row, &FollowerRecord { follower: follower(), revision: 4, time_ms: 5 });
+
+    let notes = copy_origin().notes;
+    let change = Change {
+        what: Changed::LateBlob,
+        repository: "library/redis".parse().expect("a name"),
+        tag: None,
+        digest: Some(digest("m")),
+        previous: None,
+        actor: "alice".into(),
+        time_ms: 5,
+        notes,
+    };
+    golden("row-change-copied", Kind::Row, &(Place { revision: 4, number: 1 }, change));
+    let versions = [notes.provenance, Provenance::Compared, Provenance::FirstComparison].map(|provenance| {
+        let lineage = Lineage { provenance, ..Lineage::default() };
+        TagVersion { digest: None, time_ms: 5, actor: "alice".into(), lineage }
+    });
+    for (number, version) in versions.iter().enumerate() {
+        golden(&format!("row-version-copied-{number}"), Kind::Row, version);
+    }
+    let document = DocumentVersion { text: None, time_ms: 5, actor: "alice".into(), provenance: notes.provenance };
+    golden("row-document-copied", Kind::Row, &document);
+    let deletion = RepositoryDeletion { began: 4, ended: 6, time_ms: 5, actor: "alice".into(), at_source: Some(3) };
+    golden("row-deletion-copied", Kind::Row, &deletion);
 }
 
 #[test]
@@ -413,6 +550,7 @@ pub(crate) fn account_commands() -> Vec<Command> {
             revoked: vec!["issuer/corp".into()],
             now_ms: 6,
             ended: ended.clone(),
+            disabled: vec![Fingerprint([4; 8])],
         })));
     }
     commands
@@ -480,7 +618,12 @@ fn rows_of_state_keep_their_form() {
     // The same bytes, written at level 1.
     golden("row-file", Kind::Row, &Parents { present: 5, former: 0 });
     golden("row-parents", Kind::Row, &Parents { present: 5, former: 1 });
-    let document = DocumentVersion { text: Some("kind: policy".into()), time_ms: 5, actor: "alice".into() };
+    let document = DocumentVersion {
+        text: Some("kind: policy".into()),
+        time_ms: 5,
+        actor: "alice".into(),
+        provenance: Provenance::Own,
+    };
     golden("row-document", Kind::Row, &document);
     golden("row-rules", Kind::Row, &RulesRecord { rules: rules(), revision: 4, time_ms: 5 });
     let repository = RepositoryRecord { blobs: 3, manifests: 2, ..RepositoryRecord::default() };
@@ -531,6 +674,7 @@ fn rows_of_state_keep_their_form() {
         previous: None,
         actor: "alice".into(),
         time_ms: 5,
+        notes: ChangeNotes::default(),
     };
     golden("row-change", Kind::Row, &(Place { revision: 4, number: 1 }, change));
     let referrer = Referrer {

@@ -37,6 +37,16 @@ pub enum Bug {
     IgnoreTagBeforeDigest,
     /// An import replaces blocks with those of the backup.
     ImportReplacesBlocks,
+    /// A take-over does not raise the number of the lead.
+    TakeOverKeepsNumber,
+    /// A site does not take the secrets that have ended at the other one.
+    IgnoreEndedSecrets,
+    /// A follower goes on serving the layers of the images that its source has deleted.
+    ServeDeletedLayers,
+    /// The quotas of a follower apply to the changes that it copies.
+    QuotaStopsCopies,
+    /// Retention does not spare what is in use at a follower.
+    IgnoreFollowerReports,
 }
 
 impl Bug {

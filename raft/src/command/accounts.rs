@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{DocumentChange, DocumentCondition};
 use crate::names::DocumentName;
 use crate::rules::{RuleSet, SpaceRules};
-use crate::secrets::{EndedRecords, HeldSecrets, SecretTerms};
+use crate::secrets::{EndedRecords, Fingerprint, HeldSecrets, SecretTerms};
 
 /// Documents to put and delete in one step, with everything that apply needs to know about their texts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +41,8 @@ pub struct AccountsChange {
     pub now_ms: u64,
     /// What has ended according to a backup or another site.
     pub ended: EndedRecords,
+    /// Secrets that end, and stop working, although their accounts keep them. These are the fingerprints with the names.
+    pub disabled: Vec<Fingerprint>,
 }
 
 /// The approximate size of the secrets of an account, or of a revocation, in bytes.

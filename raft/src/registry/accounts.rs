@@ -1,5 +1,7 @@
 //! The passwords and tokens that accounts have, and what has ended.
 
+use std::collections::BTreeSet;
+
 use flotilla_storage::StorageError;
 
 use super::Registry;
@@ -47,6 +49,14 @@ impl Registry {
         Ok(())
     }
 
+    /// The secrets that have ended and do not work, although accounts have them. These are the fingerprints with the names.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn disabled_secrets(&self) -> Result<BTreeSet<Fingerprint>, StorageError> {
+        Ok(self.row(&keys::disabled_secrets())?.unwrap_or_default())
+    }
+
     /// The records of all accounts.
     ///
     /// # Errors
@@ -71,7 +81,7 @@ impl SecretIndex for Registry {
         self.store.scan(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
-    fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
-        Ok(!self.store.scan(&keys::ended_secret(fingerprint), None, 1)?.is_empty())
+    fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError> {
+        Ok(!self.store.scan(&keys::ended_secret(mark), None, 1)?.is_empty())
     }
 }

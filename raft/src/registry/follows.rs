@@ -1,19 +1,32 @@
-//! How far this site has followed others.
+//! How far this site has followed others, and what its own followers have reported.
 
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::Registry;
-use crate::follow::{FollowLag, FollowRecord};
+use crate::follow::{ERAS_MAX, Era, FollowLag, FollowRecord, FollowerRecord, HistoryMark, MissingTags};
+use crate::follow_records::FollowRecords;
 use crate::names::{DocumentName, RepositoryName};
+use crate::reported::ReportedImage;
 use crate::state_machine::keys;
 
+/// A manifest that the source has deleted, and that is still here.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PostponedManifest {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// Its digest.
+    pub digest: Digest,
+    /// The revision at which its deletion was postponed.
+    pub revision: u64,
+}
+
 impl Registry {
-    /// The state of all `follow` documents, including deleted ones that had taken over.
+    /// The state of all `follow` documents, including deleted ones that had taken over or followed.
     ///
     /// # Errors
     /// Damaged data.
     pub fn follows(&self) -> Result<Vec<FollowRecord>, StorageError> {
-        Ok(self.row(&keys::follows())?.unwrap_or_default())
+        Ok(self.row::<FollowRecords>(&keys::follows())?.unwrap_or_default().0)
     }
 
     /// The state of one of them.
@@ -29,10 +42,11 @@ impl Registry {
     /// # Errors
     /// Damaged data.
     pub fn follow_of(&self, repository: &RepositoryName) -> Result<Option<FollowRecord>, StorageError> {
-        let Some(record) = self.follows()?.into_iter().find(|record| record.refusal(repository).is_some()) else {
+        let Some(record) = self.follows()?.into_iter().find(|record| record.is_read_only(repository)) else {
             return Ok(None);
         };
-        Ok(self.store.scan(&keys::all_fetched(repository), None, 1)?.is_empty().then_some(record))
+        let is_followed = record.knows_caches() || self.store.scan(&keys::all_fetched(repository), None, 1)?.is_empty();
+        Ok(is_followed.then_some(record))
     }
 
     /// The work that is left for one.
@@ -51,12 +65,21 @@ impl Registry {
         Ok(self.row(&keys::follow_coming(name.name()))?.unwrap_or_default())
     }
 
-    /// The documents that its source had when they were last copied, with the digests of their texts.
+    /// The tags that are on their way.
     ///
     /// # Errors
     /// Damaged data.
-    pub fn follow_copied(&self, name: &DocumentName) -> Result<Vec<(DocumentName, Digest)>, StorageError> {
-        Ok(self.row(&keys::follow_copied(name.name()))?.unwrap_or_default())
+    pub fn follow_missing(&self, name: &DocumentName) -> Result<MissingTags, StorageError> {
+        Ok(self.row(&keys::follow_missing(name.name()))?.unwrap_or_default())
+    }
+
+    /// The documents that its source had when they were last copied, with the digests of their texts; `None` if they have not been
+    /// copied since it began to follow.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn follow_copied(&self, name: &DocumentName) -> Result<Option<Vec<(DocumentName, Digest)>>, StorageError> {
+        self.row(&keys::follow_copied(name.name()))
     }
 
     /// The revision at which the deletion of a manifest was postponed, if it was.
@@ -67,26 +90,101 @@ impl Registry {
         self.row(&keys::postponed(repository, digest))
     }
 
-    /// Up to `limit` manifests whose deletion a follower has postponed in its present role.
+    /// Up to `limit` manifests in the repositories of a record whose deletion was postponed.
     ///
     /// # Errors
     /// Damaged data.
-    pub fn postponed(
-        &self,
-        record: &FollowRecord,
-        limit: usize,
-    ) -> Result<Vec<(RepositoryName, Digest)>, StorageError> {
+    pub fn postponed(&self, record: &FollowRecord, limit: usize) -> Result<Vec<PostponedManifest>, StorageError> {
         let mut found = Vec::new();
         self.each_row(&[Keyspace::Postponed.prefix()], |key, stored| {
             let (repository, digest) = keys::parse_held(key)?;
-            if found.len() < limit
-                && record.scope.covers(repository.as_str())
-                && self.decoded::<u64>(stored)? > record.since
-            {
-                found.push((repository, digest));
+            if found.len() < limit && record.covers(&repository) {
+                found.push(PostponedManifest { repository, digest, revision: self.decoded(stored)? });
             }
             Ok(())
         })?;
         Ok(found)
+    }
+
+    /// The number that stands for the leader at a revision; 0 if there is none.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn era_at(&self, revision: u64) -> Result<u64, StorageError> {
+        let eras: Vec<Era> = self.row(&keys::eras())?.unwrap_or_default();
+        Ok(eras.iter().rfind(|era| era.began <= revision).map_or(0, |era| era.id))
+    }
+
+    /// Whether a mark is part of this cluster's history; `None` if its era cannot tell. Its revision must have been applied.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn has_history(&self, mark: HistoryMark) -> Result<Option<bool>, StorageError> {
+        let eras: Vec<Era> = self.row(&keys::eras())?.unwrap_or_default();
+        Ok(is_in_eras(&eras, mark))
+    }
+
+    /// The last reports of this site's followers, with their keys.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn followers(&self) -> Result<Vec<(String, FollowerRecord)>, StorageError> {
+        let prefix = keys::follower("");
+        let mut found = Vec::new();
+        self.each_row(&prefix, |key, stored| {
+            if let Some(record) = self.scanned(key, stored)? {
+                found.push((keys::text_after(key, prefix.len())?, record));
+            }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// The images in one of these reports.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn follower_images(&self, key: &str) -> Result<Vec<ReportedImage>, StorageError> {
+        let mut images = Vec::new();
+        for bucket in 0..=u8::MAX {
+            images.extend(self.row::<Vec<ReportedImage>>(&keys::follower_images(key, bucket))?.unwrap_or_default());
+        }
+        Ok(images)
+    }
+
+    /// The revision at which all followers were last asked for a report; 0 if never.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn followers_asked(&self) -> Result<u64, StorageError> {
+        Ok(self.row(&keys::followers_asked())?.unwrap_or(0))
+    }
+}
+
+fn is_in_eras(eras: &[Era], mark: HistoryMark) -> Option<bool> {
+    let later = eras.partition_point(|era| era.began <= mark.position.revision);
+    if mark.era == 0 || (later == 0 && eras.len() == ERAS_MAX) {
+        return None;
+    }
+    let is_same = eras[..later].last().is_some_and(|era| era.id == mark.era);
+    // An election takes up a few revisions before its era begins. Another history may have had a change among them.
+    Some(is_same && eras.get(later).is_none_or(|next| mark.position.changed_ms <= next.previous_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::follow::SourcePosition;
+
+    #[test]
+    fn a_mark_from_after_the_copy_of_a_disk_is_not_part_of_its_history() {
+        // The copy was made at revision 20 and time 500. Its election has taken revision 21.
+        let eras = [Era { began: 10, id: 7, previous_ms: 0 }, Era { began: 22, id: 8, previous_ms: 500 }];
+        let has = |revision, changed_ms, era| {
+            is_in_eras(&eras, HistoryMark { position: SourcePosition { revision, changed_ms }, era })
+        };
+        assert_eq!([has(20, 500, 7), has(21, 500, 7), has(30, 900, 8)], [Some(true); 3]);
+        assert_eq!([has(21, 600, 7), has(30, 900, 7), has(30, 900, 9), has(5, 0, 7)], [Some(false); 4]);
+        assert_eq!(has(30, 900, 0), None);
     }
 }

@@ -218,10 +218,10 @@ impl Registry {
     /// # Errors
     /// Damaged data.
     pub fn changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
-        self.changes_where(after, limit, |change| change.what != Changed::TagRenew)
+        self.changes_where(after, limit, |change| !matches!(change.what, Changed::TagRenew | Changed::LateBlob))
     }
 
-    /// As [`Registry::changes`], including tags that were only pushed again.
+    /// As [`Registry::changes`], including those that only followers are told of.
     ///
     /// # Errors
     /// Damaged data.

@@ -7,14 +7,15 @@ use uuid::Uuid;
 use super::Registry;
 use crate::answer::Answer;
 use crate::cursor::Place;
-use crate::follow::{FollowLag, FollowRecord};
+use crate::follow::{Era, FollowLag, FollowerRecord, MissingTags};
+use crate::follow_records::FollowRecords;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::{
     BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer,
     RepositoryDeletion, RepositoryRecord, RulesRecord, ShelvedBlob, SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
 use crate::reported::{ReportHead, ReportedImage};
-use crate::secrets::{AccountSecret, EndedRecord};
+use crate::secrets::{AccountSecret, EndedRecord, Fingerprint};
 use crate::state_machine::journal::envelopes;
 use crate::state_machine::{Layout, keys};
 use crate::state_store::{AppliedRow, Checksum};
@@ -109,6 +110,7 @@ impl Registry {
             keys::changes_floor(),
             keys::blocks_floor(),
             keys::reports_requested(),
+            keys::followers_asked(),
         ];
         if numbers.iter().any(|known| key == known)
             || key.starts_with(&keys::kind_revision(""))
@@ -138,7 +140,15 @@ impl Registry {
         } else if key.starts_with(&keys::report_heads()) {
             self.verify_as::<ReportHead>(key, stored)
         } else if is(keys::follows()) {
-            self.verify_as::<Vec<FollowRecord>>(key, stored)
+            self.verify_as::<FollowRecords>(key, stored)
+        } else if is(keys::eras()) {
+            self.verify_as::<Vec<Era>>(key, stored)
+        } else if is(keys::disabled_secrets()) {
+            self.verify_as::<Vec<Fingerprint>>(key, stored)
+        } else if key.starts_with(&keys::follower("")) {
+            self.verify_as::<FollowerRecord>(key, stored)
+        } else if key.starts_with(&keys::follow_missing("")) {
+            self.verify_as::<MissingTags>(key, stored)
         } else if key.starts_with(&keys::follow_lag("")) {
             self.verify_as::<FollowLag>(key, stored)
         } else if key.starts_with(&keys::follow_coming("")) {

@@ -44,12 +44,63 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
     if let Err(refusal) = documents::change_batch(state, &change.documents)? {
         return Ok(Err(refusal));
     }
-    replace_secrets(state, change)?;
+    let disabled: BTreeSet<Fingerprint> = state.get(&keys::disabled_secrets())?.unwrap_or_default();
+    let is_mirrored =
+        change.terms.origin == AccountOrigin::Mirrored && !(change.held.is_empty() && change.ended.is_empty());
+    // Earlier releases and backups have left accounts with ended secrets that work. Operators are only warned of those.
+    let tolerated = if is_mirrored { &ended_among_held(state)? - &disabled } else { BTreeSet::new() };
+    replace_secrets(state, change, &disabled)?;
     merge(state, &change.ended)?;
+    end_held(state, &change.disabled)?;
     for account in &change.revoked {
         revoke(state, account, change.now_ms)?;
     }
+    if is_mirrored || !disabled.is_empty() || !change.disabled.is_empty() {
+        let mut now = ended_among_held(state)?;
+        now.retain(|secret| {
+            disabled.contains(secret)
+                || change.disabled.contains(secret)
+                || (is_mirrored && !tolerated.contains(secret))
+        });
+        if now != disabled {
+            state.put(keys::kind_revision("revocations"), &state.index())?;
+            state.replace(keys::disabled_secrets(), &now)?;
+        }
+    }
     Ok(Ok(Outcome::Done))
+}
+
+/// The secrets that have ended although an account has them, as the fingerprints with the names.
+fn ended_among_held(state: &State<'_>) -> Result<BTreeSet<Fingerprint>, StorageError> {
+    let prefix = keys::all_held_secrets();
+    let mut found = BTreeSet::new();
+    let mut after = None;
+    loop {
+        for (key, _) in state.scan_some(&prefix, after.take().as_deref(), PAGE)? {
+            let account = keys::text_after(&key, prefix.len())?;
+            for secret in state.held_by(&account)? {
+                if state.has_ended_for(&account, secret)? {
+                    found.insert(secret.named);
+                }
+            }
+            after = Some(key);
+        }
+        if after.is_none() {
+            return Ok(found);
+        }
+    }
+}
+
+/// Ends secrets that their accounts keep.
+fn end_held(state: &mut State<'_>, named: &[Fingerprint]) -> Result<(), StorageError> {
+    for &fingerprint in named {
+        for account in state.holders(fingerprint, 1)? {
+            for secret in state.held_by(&account)?.into_iter().filter(|secret| secret.named == fingerprint) {
+                end(state, &account, secret)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn describes_all_accounts(change: &AccountsChange) -> bool {
@@ -58,35 +109,84 @@ fn describes_all_accounts(change: &AccountsChange) -> bool {
     accounts == change.held.iter().map(|held| &held.account).collect()
 }
 
-fn replace_secrets(state: &mut State<'_>, change: &AccountsChange) -> Result<(), StorageError> {
+fn replace_secrets(
+    state: &mut State<'_>,
+    change: &AccountsChange,
+    disabled: &BTreeSet<Fingerprint>,
+) -> Result<(), StorageError> {
     let mut lost = Vec::new();
     let mut gained = BTreeSet::new();
     for HeldSecrets { account, secrets } in &change.held {
         let former = state.held_by(account)?;
-        for secret in secrets.iter().filter(|secret| !former.contains(secret)) {
-            gained.insert(secret.plain);
-            let is_revived = forget(state, secret.named)?;
-            if has_tokens(account) {
-                forget(state, secret.plain)?;
-            } else if is_revived && change.terms.origin != AccountOrigin::Copied {
-                // Personal tokens are tied to the hash, and nobody has asked for them.
-                revoke(state, account.as_str(), change.now_ms)?;
+        for &secret in secrets {
+            if !former.contains(&secret) || (change.terms.revives && disabled.contains(&secret.named)) {
+                gained.insert(secret.plain);
+                gain(state, change, account, secret)?;
             }
         }
         lost.extend(former.into_iter().filter(|secret| !secrets.contains(secret)).map(|secret| (account, secret)));
         hold(state, account, secrets)?;
     }
+    // The other site says what has ended. A copy may lose a token in one entry, and get it under another name in the next.
+    if change.terms.origin == AccountOrigin::Mirrored {
+        return Ok(());
+    }
     for (account, secret) in lost {
         let has_moved = has_tokens(account) && gained.contains(&secret.plain);
         if !has_moved {
-            add(
-                state,
-                account.as_str(),
-                &EndedRecord { revoked_ms: 0, fingerprints: vec![secret.plain, secret.named] },
-            )?;
+            end(state, account, secret)?;
         }
     }
     Ok(())
+}
+
+/// Makes a secret valid that an account is about to get.
+fn gain(
+    state: &mut State<'_>,
+    change: &AccountsChange,
+    account: &DocumentName,
+    secret: AccountSecret,
+) -> Result<(), StorageError> {
+    let fingerprints = if has_tokens(account) { vec![secret.named, secret.plain] } else { vec![secret.named] };
+    for fingerprint in fingerprints {
+        match change.terms.origin {
+            AccountOrigin::Mirrored => {}
+            // Nobody has asked for it, so this leaves no mark that would revive the secret at other sites.
+            AccountOrigin::Copied => forget(state, fingerprint)?,
+            AccountOrigin::Applied | AccountOrigin::Restored => {
+                if set_ended(state, account, fingerprint, false)? && !has_tokens(account) {
+                    // Personal tokens are tied to the hash, and nobody has asked for them.
+                    revoke(state, account.as_str(), change.now_ms)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn end(state: &mut State<'_>, account: &DocumentName, secret: AccountSecret) -> Result<(), StorageError> {
+    set_ended(state, account, secret.plain, true)?;
+    set_ended(state, account, secret.named, true).map(drop)
+}
+
+/// Adds marks until a secret has ended, or is valid. Returns whether that was necessary.
+fn set_ended(
+    state: &mut State<'_>,
+    account: &DocumentName,
+    fingerprint: Fingerprint,
+    has_ended: bool,
+) -> Result<bool, StorageError> {
+    let mut is_changed = false;
+    // It takes more than one if an earlier mark was dropped, and later ones are still there.
+    for _ in 0..ENDED_MAX {
+        if state.has_ended(fingerprint)? == has_ended {
+            break;
+        }
+        let fingerprints = vec![fingerprint.mark(state.marks(fingerprint)?)];
+        add(state, account.as_str(), &EndedRecord { revoked_ms: 0, fingerprints })?;
+        is_changed = true;
+    }
+    Ok(is_changed)
 }
 
 /// Replaces the secrets that an account has.
@@ -110,7 +210,7 @@ fn merge(state: &mut State<'_>, ended: &EndedRecords) -> Result<(), StorageError
     }
     let mut unknown = EndedRecord::default();
     for &fingerprint in ended.get(UNKNOWN_ACCOUNT).iter().flat_map(|record| &record.fingerprints) {
-        if !state.has_ended(fingerprint)? && state.holders(fingerprint, 1)?.is_empty() {
+        if !state.is_recorded(fingerprint)? && state.holders(fingerprint, 1)?.is_empty() {
             unknown.fingerprints.push(fingerprint);
         }
     }
@@ -137,8 +237,12 @@ fn add(state: &mut State<'_>, account: &str, added: &EndedRecord) -> Result<(), 
     if is_changed { store(state, account, &record) } else { Ok(()) }
 }
 
-/// Removes a fingerprint from all records. Returns whether any had it.
-fn forget(state: &mut State<'_>, fingerprint: Fingerprint) -> Result<bool, StorageError> {
+/// Removes the mark that has ended a secret from all records.
+fn forget(state: &mut State<'_>, secret: Fingerprint) -> Result<(), StorageError> {
+    if !state.has_ended(secret)? {
+        return Ok(());
+    }
+    let fingerprint = secret.mark(state.marks(secret)? - 1);
     let prefix = keys::ended_secret(fingerprint);
     let rows = state.scan_some(&prefix, None, PAGE)?;
     for (key, _) in &rows {
@@ -148,7 +252,7 @@ fn forget(state: &mut State<'_>, fingerprint: Fingerprint) -> Result<bool, Stora
         store(state, &account, &record)?;
         state.delete(key.clone());
     }
-    Ok(!rows.is_empty())
+    Ok(())
 }
 
 /// A token contains the last revocation that its node knew, and ends when there is a later one. So the new time is later than
@@ -190,7 +294,7 @@ impl SecretIndex for State<'_> {
         self.scan_some(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
-    fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
-        Ok(self.first_after(&keys::ended_secret(fingerprint), None)?.is_some())
+    fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError> {
+        Ok(self.first_after(&keys::ended_secret(mark), None)?.is_some())
     }
 }

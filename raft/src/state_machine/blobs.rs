@@ -2,12 +2,12 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, keys, shelf, sizes, uses};
+use super::{Applied, State, history, keys, shelf, sizes, uses};
 use crate::answer::{Outcome, Refusal};
 use crate::command::Body;
 use crate::level;
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, LinkRecord, ShelvedBlob};
+use crate::records::{BlobRecord, Changed, LinkRecord, ShelvedBlob};
 use crate::rules::{MissingContent, PUSH_MS};
 
 /// Makes an uploaded blob part of a repository.
@@ -29,7 +29,9 @@ pub(super) fn link(
     }
     let mut blob = record_body(state, digest, size, body)?;
     let inline = matches!(body, Body::Inline(_));
-    put_link(state, repository, digest, &mut blob, inline)?;
+    if put_link(state, repository, digest, &mut blob, inline)? {
+        note_if_late(state, repository, digest)?;
+    }
     uses::put_blob(state, digest, blob, state.time_ms())?;
     Ok(Ok(Outcome::Done))
 }
@@ -60,8 +62,20 @@ pub(super) fn mount(
     }
     if put_link(state, repository, digest, &mut blob, inline)? {
         state.put(keys::blob(digest), &blob)?;
+        note_if_late(state, repository, digest)?;
     }
     Ok(Ok(Outcome::Mounted { size }))
+}
+
+/// Tells followers of a new blob if they have copied a manifest without it.
+fn note_if_late(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
+    if state.rules().missing_content(repository) != MissingContent::All || state.level()? < level::SITES {
+        return Ok(());
+    }
+    if state.get::<LinkRecord>(&keys::link(repository, digest))?.is_some_and(|link| link.uses > link.former_uses) {
+        history::manifest_changed(state, Changed::LateBlob, repository, digest)?;
+    }
+    Ok(())
 }
 
 /// The refusal if a repository does not hold the blob yet, and has no room for it.
@@ -95,6 +109,14 @@ pub(super) fn unlink(state: &mut State<'_>, repository: &RepositoryName, digest:
         true => Ok(Ok(Outcome::Done)),
         false => Ok(Err(state.unknown(repository, Refusal::BlobUnknown)?)),
     }
+}
+
+/// Removes a blob that no present manifest names from its repository, and keeps it for the deleted ones that do.
+pub(super) fn shelve(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
+    if let Some(link) = state.get(&keys::link(repository, digest))? {
+        shelf::put(state, repository, digest, &link)?;
+    }
+    remove_link(state, repository, digest, state.time_ms()).map(drop)
 }
 
 /// Makes a blob on the shelf part of its repository again. That needs no new space, so no quota prevents it.

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
-use super::{Applied, Reader, State, blocks, cursors, follows, garbage, keys, long_rows, reports};
+use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, read_only, reports};
+use crate::actor;
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentBatch, DocumentChange, DocumentCondition};
 use crate::level;
@@ -84,13 +85,12 @@ fn write(
         return Ok(Err(refusal));
     }
     for DocumentChange { name, text } in changes {
-        let version = DocumentVersion { text: text.clone(), time_ms: state.time_ms(), actor: state.actor().to_owned() };
-        state.put(keys::document_version(name, state.index()), &version)?;
+        state.put(keys::document_version(name, state.index()), &new_version(state, name, text.clone()))?;
         state.put(keys::kind_revision(name.kind()), &state.index())?;
         forget_versions(state, name, VERSIONS_MAX)?;
         cursors::follow_document(state, name, text.is_some())?;
         if text.is_none() {
-            follows::forget(state, name)?;
+            read_only::release(state, name)?;
         }
         reports::follow_document(state, name, text.is_some())?;
     }
@@ -112,6 +112,16 @@ fn write(
         garbage::begin_shortening(state)?;
     }
     Ok(Ok(Outcome::Done))
+}
+
+fn new_version(state: &State<'_>, name: &DocumentName, text: Option<String>) -> DocumentVersion {
+    let origin = state.document_origin(name);
+    let actor = match origin.and_then(|origin| origin.actor.as_ref()) {
+        Some(original) => actor::copied(original, state.actor()),
+        None => state.actor().to_owned(),
+    };
+    let provenance = origin.map(|origin| origin.notes.provenance).unwrap_or_default();
+    DocumentVersion { text, time_ms: state.time_ms(), actor, provenance }
 }
 
 /// The refusal of rules about space that were made from other documents about retention than those in force.

@@ -1,206 +1,350 @@
-//! The roles of `follow` documents, and who may write to their repositories (invariant I40).
+//! Changes the records of `follow` documents: their roles, and how far they have followed (invariant I40).
 
 use flotilla_storage::StorageError;
-use serde::Serialize;
+use flotilla_storage::planted::Bug;
 
-use super::{Applied, State, keys, mirror};
+use super::read_only::{forget_source, records};
+use super::{Applied, State, accounts, documents, keys, mirror, repositories};
 use crate::answer::{Outcome, Refusal};
-use crate::command::{Command, UndoAction};
-use crate::command::{FollowAction, FollowCommand};
-use crate::follow::{FollowLag, FollowRecord, FollowRole, FollowScope};
-use crate::names::{DocumentName, RepositoryName};
+use crate::command::{DocumentChange, FirstRole, FollowAction, FollowCommand, FollowStart};
+use crate::follow::{FollowLag, FollowRecord, FollowRole, FollowScope, Lead, SavedRole, SourcePosition, Standing};
+use crate::follow_records::FollowRecords;
+use crate::names::DocumentName;
 use crate::records::DocumentVersion;
 
 /// The most records. Every push reads them.
 const FOLLOWS_MAX: usize = 64;
 
-fn all(state: &State<'_>) -> Result<Vec<FollowRecord>, StorageError> {
-    Ok(state.get(&keys::follows())?.unwrap_or_default())
-}
-
-/// The refusal if a command would change a repository that follows another site.
-pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Refusal>, StorageError> {
-    let repositories = match command {
-        Command::PutManifest(put) | Command::RestorePartialManifest { put, is_fetched: false } => vec![&put.repository],
-        Command::DeleteTag { repository, .. }
-        | Command::DeleteManifest { repository, .. }
-        | Command::DeleteUnneededManifest { repository, .. }
-        | Command::UnlinkBlob { repository, .. }
-        | Command::CollectUntagged { repository, .. }
-        | Command::DeleteRepository { repository }
-        | Command::ShelveRepository { repository } => vec![repository],
-        Command::RollBackTag(rollback) => vec![&rollback.repository],
-        Command::MoveTags(changes) => changes.iter().map(|change| &change.repository).collect(),
-        Command::Undo(steps) => steps
-            .iter()
-            .filter(|step| !matches!(step.action, UndoAction::ForgetDeletion(_)))
-            .map(|step| &step.repository)
-            .collect(),
-        _ => return Ok(None),
-    };
-    for record in all(state)? {
-        for repository in &repositories {
-            // Apply does not know the upstreams, but only a cache has fetched manifests.
-            if let Some(refusal) = record.refusal(repository)
-                && state.first_after(&keys::all_fetched(repository), None)?.is_none()
-            {
-                return Ok(Some(refusal));
-            }
-        }
-    }
-    Ok(None)
-}
-
-impl FollowRecord {
-    /// Not so if it has led from the start, as a document does whose URL is a mistake and names this site.
-    fn has_taken_over(&self) -> bool {
-        self.role == FollowRole::Leading && self.advanced > 0
-    }
-
-    /// Why clients may not change a repository, if this is the reason.
-    pub fn refusal(&self, repository: &RepositoryName) -> Option<Refusal> {
-        match self.role {
-            _ if !self.scope.covers(repository.as_str()) => None,
-            FollowRole::Leading => None,
-            FollowRole::HandingOver => Some(Refusal::HandingOver),
-            FollowRole::Following | FollowRole::Stopped(_) => {
-                Some(Refusal::Followed { repository: repository.clone(), follow: self.name.clone() })
-            }
-        }
-    }
-}
-
-/// Whether images may be on their way to a repository.
-pub(super) fn is_behind(state: &State<'_>, repository: &RepositoryName) -> Result<bool, StorageError> {
-    let found =
-        all(state)?.into_iter().find(|it| it.role == FollowRole::Following && it.scope.covers(repository.as_str()));
-    let Some(record) = found else { return Ok(false) };
-    let lag: FollowLag = state.get(&keys::follow_lag(record.name.name()))?.unwrap_or_default();
-    Ok(!record.is_exact || lag.waiting_until > 0)
-}
-
-/// Ends the following when its document is deleted. That a site has taken over is remembered.
-pub(super) fn forget(state: &mut State<'_>, name: &DocumentName) -> Result<(), StorageError> {
-    if name.kind() != "follow" {
-        return Ok(());
-    }
-    let mut records = all(state)?;
-    records.retain(|record| record.name != *name || record.has_taken_over());
-    replace(state, keys::follows(), &records)?;
-    forget_source(state, name)
-}
-
-fn forget_source(state: &mut State<'_>, name: &DocumentName) -> Result<(), StorageError> {
-    [keys::follow_lag, keys::follow_coming, keys::follow_copied]
-        .iter()
-        .try_for_each(|key| state.delete_long(key(name.name())))
-}
+/// The most caches of a source that a record names. Beyond that, everything counts as one.
+const SOURCE_CACHES_MAX: usize = 200;
 
 /// Applies a command, unless the role has changed since it was made.
 pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied {
     let FollowCommand { name, since, action } = command;
-    let mut others = all(state)?;
+    let before = records(state)?;
+    let mut others = before.clone();
     let stored = others.iter().position(|record| record.name == *name).map(|place| others.remove(place));
-    let mut record = match (&stored, action) {
-        (Some(record), _) if record.since == *since => record.clone(),
-        (None, FollowAction::Declare { .. }) if others.len() >= FOLLOWS_MAX => {
-            return conflict(format!("there can be {FOLLOWS_MAX} documents of the kind follow"));
+    let mut record = match (stored.clone(), action) {
+        (Some(record), _) if record.since != *since => return changed(name),
+        (Some(record), FollowAction::Define { .. } | FollowAction::Restore(_))
+            if record.role == FollowRole::Released =>
+        {
+            others.push(record);
+            first_record(name, action, &mut others)
         }
-        (None, FollowAction::Declare { scope, leads, .. }) => first_record(name, scope, *leads, &others),
-        _ => return changed(name),
+        (Some(record), _) => record,
+        (None, FollowAction::Declare { .. } | FollowAction::Define { .. } | FollowAction::Restore(_)) => {
+            first_record(name, action, &mut others)
+        }
+        (None, _) => return changed(name),
     };
-    if let Err(refusal) = act(state, &mut record, action)? {
-        return Ok(Err(refusal));
+    if others.len() >= FOLLOWS_MAX {
+        return conflict(format!("there can be {FOLLOWS_MAX} documents of the kind follow"));
     }
-    let is_resumed = matches!(action, FollowAction::Resume { .. });
-    if is_resumed || stored.as_ref().is_none_or(|stored| stored.role != record.role || stored.scope != record.scope) {
+    let outcome = match act(state, &mut record, &mut others, action)? {
+        Ok(outcome) => outcome,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let is_resumed = matches!(action, FollowAction::Resume { .. } | FollowAction::Begin { .. });
+    if is_resumed || stored.is_none_or(|stored| stored.role != record.role || stored.scope != record.scope) {
         if let Some(reason) = obstacle(state, &record, &others)? {
             return conflict(reason);
         }
-        (record.since, record.since_ms) = (state.index(), state.time_ms());
+        record.since = state.index();
+        record.since_ms = state.time_ms();
     }
     if is_resumed {
         forget_source(state, name)?;
     }
-    if stored.as_ref() != Some(&record) {
-        others.push(record);
-        others.sort_by(|one, other| one.name.cmp(&other.name));
-        replace(state, keys::follows(), &others)?;
+    others.push(record);
+    others.sort_by(|one, other| one.name.cmp(&other.name));
+    if others != before {
+        state.replace(keys::follows(), &FollowRecords(others))?;
     }
-    Ok(Ok(Outcome::Done))
+    Ok(Ok(outcome))
 }
 
-fn first_record(name: &DocumentName, scope: &FollowScope, leads: bool, others: &[FollowRecord]) -> FollowRecord {
-    // A document that was renamed in Git must not undo a take-over.
-    let leads = leads || others.iter().any(|other| other.has_taken_over() && other.scope.overlaps(scope));
-    FollowRecord {
-        name: name.clone(),
-        document: 0,
-        scope: scope.clone(),
-        role: if leads { FollowRole::Leading } else { FollowRole::Following },
-        since: 0,
-        since_ms: 0,
-        source: None,
-        position: None,
-        is_exact: false,
-        may_delete: false,
-        advanced: 0,
-        reached_ms: 0,
+/// The record of a new document. It continues where a deleted or renamed one for the same repositories has ended.
+fn first_record(name: &DocumentName, action: &FollowAction, others: &mut Vec<FollowRecord>) -> FollowRecord {
+    let (scope, role) = match action {
+        FollowAction::Declare { scope, leads: true, .. }
+        | FollowAction::Define { scope, first: FirstRole::Leading, .. } => (scope.clone(), FollowRole::Leading),
+        FollowAction::Declare { scope, .. } | FollowAction::Define { scope, first: FirstRole::Following, .. } => {
+            (scope.clone(), FollowRole::Following)
+        }
+        FollowAction::Define { scope, .. } | FollowAction::Restore(SavedRole { scope, .. }) => {
+            (scope.clone(), FollowRole::Joining(None))
+        }
+        _ => (FollowScope::default(), FollowRole::Following),
+    };
+    let mut record = FollowRecord::new(name.clone(), scope, role);
+    let is_restored = matches!(action, FollowAction::Restore(_));
+    for other in others.iter().filter(|other| other.scope.overlaps(&record.scope) && !is_restored) {
+        if other.has_taken_over() {
+            record.role = FollowRole::Leading;
+        }
+        if other.has_taken_over() || other.role == FollowRole::Released {
+            record.standing.lead = other.standing.lead.clone().later(record.standing.lead);
+        }
     }
+    let is_full = others.len() >= FOLLOWS_MAX;
+    others.retain(|other| {
+        other.role != FollowRole::Released || !(is_full || other.name == *name || other.scope.overlaps(&record.scope))
+    });
+    record
 }
 
-/// Why the repositories of a record cannot become read-only.
+/// Why a record cannot get its role.
 fn obstacle(state: &State<'_>, record: &FollowRecord, others: &[FollowRecord]) -> Result<Option<String>, StorageError> {
-    if matches!(record.role, FollowRole::Leading) {
+    // Nothing may keep a site from giving way to a later one.
+    if matches!(record.role, FollowRole::Leading | FollowRole::Superseded { .. }) {
         return Ok(None);
     }
-    if let Some(other) =
-        others.iter().find(|other| other.role != FollowRole::Leading && other.scope.overlaps(&record.scope))
-    {
+    let competes = |other: &&FollowRecord| {
+        !matches!(other.role, FollowRole::Leading | FollowRole::Released | FollowRole::Superseded { .. })
+            && other.scope.overlaps(&record.scope)
+    };
+    if let Some(other) = others.iter().find(competes) {
         return Ok(Some(format!("{} follows some of the same repositories: narrow one of the two", other.name)));
     }
     Ok(state.first_after(&keys::deletions(), None)?.map(|_| "a repository is being deleted: try again".to_owned()))
 }
 
 /// Actions that make repositories read-only write no rows here, so a later refusal has changed nothing.
-fn act(state: &mut State<'_>, record: &mut FollowRecord, action: &FollowAction) -> Applied {
-    let name = record.name.name();
+fn act(
+    state: &mut State<'_>,
+    record: &mut FollowRecord,
+    others: &mut [FollowRecord],
+    action: &FollowAction,
+) -> Applied {
+    let name = record.name.clone();
     match action {
         FollowAction::Declare { document, scope, .. } => return declare(state, record, *document, scope),
-        FollowAction::Lead => {
-            (record.role, record.advanced) = (FollowRole::Leading, state.index());
-            let lag: FollowLag = state.get(&keys::follow_lag(name))?.unwrap_or_default();
-            replace(state, keys::follow_lag(name), &FollowLag { error: None, ..lag })?;
+        FollowAction::Define { document, scope, caches, copies_accounts, .. } => {
+            return define(state, record, *document, scope, caches, *copies_accounts);
+        }
+        FollowAction::Restore(saved) => restore(state, record, saved),
+        FollowAction::Lead => lead(state, record)?,
+        FollowAction::TakeOver { above } => take_over(state, record, others, *above)?,
+        FollowAction::KeepLeading => {
+            record.role = FollowRole::Leading;
+            forget_source(state, &name)?;
+        }
+        FollowAction::Yield { scope, to } => {
+            record.role = FollowRole::Superseded { scope: scope.clone(), by: to.clone() };
+            record.is_exact = false;
         }
         FollowAction::HandOver(other) if record.role == FollowRole::Leading => {
-            (record.role, record.source, record.position, record.is_exact) =
-                (FollowRole::HandingOver, Some(*other), None, false);
+            record.role = FollowRole::HandingOver;
+            record.source = Some(*other);
+            record.position = None;
+            record.is_exact = false;
         }
         FollowAction::Resume { source, position } => {
-            (record.role, record.source, record.position) = (FollowRole::Following, Some(*source), *position);
-            (record.is_exact, record.may_delete, record.reached_ms) = (position.is_some(), true, state.time_ms());
+            record.source = Some(*source);
+            begin(state, record, position.map_or(FollowStart::Discarding, FollowStart::At));
         }
-        FollowAction::Note { lag, coming } => {
-            replace(state, keys::follow_lag(name), lag)?;
-            coming.iter().try_for_each(|coming| replace(state, keys::follow_coming(name), coming))?;
+        FollowAction::Begin { source, lead, caches, known, start } => {
+            record.standing.has_own_images =
+                matches!(record.role, FollowRole::Joining(_)) && *start == FollowStart::Comparing;
+            record.standing.lead = lead.clone();
+            record.standing.known = *known;
+            record.standing.left_out = None;
+            record.standing.source_caches = FollowScope::default();
+            add_source_caches(record, caches);
+            record.source = Some(*source);
+            begin(state, record, *start);
+            settle_fences(state, record, others);
         }
-        FollowAction::HandOver(_) => return changed(&record.name),
-        _ if record.role != FollowRole::Following => return changed(&record.name),
-        FollowAction::Bind(source) => record.source = record.source.or(Some(*source)),
-        FollowAction::Stop(reason) => record.role = FollowRole::Stopped(reason.clone()),
-        FollowAction::Store { put, time_ms, is_partial } => return mirror::store(state, put, *time_ms, *is_partial),
-        FollowAction::Advance { base, .. } if *base != record.advanced => return changed(&record.name),
-        FollowAction::Advance { changes, postpones, position, .. } => {
-            (record.advanced, record.is_exact) = (state.index(), position.is_some());
-            if position.is_some() {
-                (record.position, record.may_delete, record.reached_ms) = (*position, true, state.time_ms());
+        FollowAction::Learn { lead, clusters, caches, is_other_older } => {
+            record.standing.is_other_older = *is_other_older;
+            if record.role == FollowRole::Following {
+                record.standing.lead = record.lead().later(lead.clone());
+                record.standing.clusters.clone_from(clusters);
+                add_source_caches(record, caches);
             }
-            return mirror::change(state, changes, *postpones);
         }
-        FollowAction::Sweep(manifests) => mirror::sweep(state, manifests)?,
-        FollowAction::Copied(documents) => replace(state, keys::follow_copied(name), documents)?,
+        FollowAction::Note { lag, coming } | FollowAction::Progress { lag, coming, .. } => {
+            state.replace(keys::follow_lag(name.name()), lag)?;
+            if let Some(coming) = coming {
+                state.replace(keys::follow_coming(name.name()), coming)?;
+            }
+            if let FollowAction::Progress { missing, .. } = action {
+                state.replace(keys::follow_missing(name.name()), missing)?;
+            }
+        }
+        FollowAction::Documents { change, origins, known } => {
+            if record.role == FollowRole::Following {
+                record.standing.known = known.or(record.standing.known);
+            }
+            state.set_document_origins(origins);
+            return accounts::change(state, change);
+        }
+        FollowAction::Erase(repository) => {
+            let Some(refusal) = record.refusal(repository) else { return changed(&name) };
+            return repositories::erase_history(state, repository, refusal);
+        }
+        FollowAction::Sweep(manifests) if record.knows_caches() => mirror::sweep(state, manifests)?,
+        FollowAction::Stop(question) if matches!(record.role, FollowRole::Joining(_)) => {
+            record.role = FollowRole::Joining(Some(question.clone()));
+        }
+        _ if record.role == FollowRole::Following => return follow(state, record, others, action),
+        _ => return changed(&name),
     }
     Ok(Ok(Outcome::Done))
+}
+
+/// The actions of a site that follows.
+fn follow(
+    state: &mut State<'_>,
+    record: &mut FollowRecord,
+    others: &mut [FollowRecord],
+    action: &FollowAction,
+) -> Applied {
+    match action {
+        FollowAction::Bind(source) => record.source = record.source.or(Some(*source)),
+        // A push has slipped in between the comparison and its acceptance.
+        FollowAction::Stop(reason) if record.standing.has_own_images && record.advanced < record.since => {
+            record.role = FollowRole::Joining(Some(reason.clone()));
+        }
+        FollowAction::Stop(reason) => record.role = FollowRole::Stopped(reason.clone()),
+        FollowAction::Succeed { number } if *number > record.lead().number => {
+            record.standing.lead = new_lead(state, *number, false)?;
+            lead(state, record)?;
+            lift_fences(state, record, others);
+            expect_clusters(state, record)?;
+        }
+        FollowAction::LeaveOut(repository) => record.standing.left_out = Some(repository.clone()),
+        FollowAction::Store { put, time_ms, is_partial } => return mirror::store(state, put, *time_ms, *is_partial),
+        FollowAction::StoreCopy { put, time_ms, is_partial, origin } => {
+            state.copy_from(origin, &record.name);
+            return mirror::store(state, put, *time_ms, *is_partial);
+        }
+        FollowAction::Advance { base, changes, postpones, position } if *base == record.advanced => {
+            advance(state, record, *position);
+            return mirror::change(state, changes, *postpones);
+        }
+        FollowAction::Repeat { base, changes, position, known } if *base == record.advanced => {
+            let has_consent = record.has_consent();
+            advance(state, record, *position);
+            record.standing.known = *known;
+            return mirror::repeat(state, &record.name, changes, has_consent);
+        }
+        FollowAction::Sweep(manifests) => mirror::sweep(state, manifests)?,
+        FollowAction::Copied(documents) => state.replace(keys::follow_copied(record.name.name()), documents)?,
+        _ => return changed(&record.name),
+    }
+    Ok(Ok(Outcome::Done))
+}
+
+fn begin(state: &State<'_>, record: &mut FollowRecord, start: FollowStart) {
+    record.role = FollowRole::Following;
+    record.position = if let FollowStart::At(position) = start { Some(position) } else { None };
+    record.is_exact = record.position.is_some();
+    record.may_delete = start != FollowStart::Comparing;
+    record.reached_ms = state.time_ms();
+}
+
+fn advance(state: &State<'_>, record: &mut FollowRecord, position: Option<SourcePosition>) {
+    record.advanced = state.index();
+    record.is_exact = position.is_some();
+    if position.is_some() {
+        record.position = position;
+        record.may_delete = true;
+        record.reached_ms = state.time_ms();
+    }
+}
+
+fn lead(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageError> {
+    record.role = FollowRole::Leading;
+    record.advanced = state.index();
+    let key = keys::follow_lag(record.name.name());
+    let lag: FollowLag = state.get(&key)?.unwrap_or_default();
+    if record.knows_caches() {
+        state.delete_long(keys::follow_copied(record.name.name()))?;
+    }
+    state.replace(key, &FollowLag { error: None, ..lag })
+}
+
+fn new_lead(state: &State<'_>, number: u64, is_take_over: bool) -> Result<Lead, StorageError> {
+    let site = state.get(&keys::cluster_id())?.unwrap_or_default();
+    let by = if is_take_over { state.actor().to_owned() } else { String::new() };
+    Ok(Lead { number, is_take_over, time_ms: state.time_ms(), site, by })
+}
+
+/// Leads with a number above every known one. `above` is what the other site has just said, if it has answered.
+fn take_over(
+    state: &mut State<'_>,
+    record: &mut FollowRecord,
+    others: &mut [FollowRecord],
+    above: u64,
+) -> Result<(), StorageError> {
+    let related = others.iter().filter(|other| other.scope.overlaps(&record.scope));
+    let highest = related.map(|other| other.lead().number).fold(above.max(record.lead().number), u64::max);
+    if !Bug::TakeOverKeepsNumber.is_planted() {
+        record.standing.lead = new_lead(state, highest.saturating_add(1), true)?;
+    }
+    lead(state, record)?;
+    lift_fences(state, record, others);
+    expect_clusters(state, record)
+}
+
+/// Declares the clusters that reported to the source. Until they have reported here, retention would delete what runs there.
+fn expect_clusters(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageError> {
+    for cluster in std::mem::take(&mut record.standing.clusters) {
+        let Ok(name) = format!("cluster/{cluster}").parse::<DocumentName>() else { continue };
+        if !state.exists(&keys::report_head(&name))? {
+            let text = Some(format!("kind: cluster\nname: \"{cluster}\"\n"));
+            if documents::change(state, &[DocumentChange { name, text }], None, None, None, &[])?.is_err() {
+                record.standing.clusters.push(cluster);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lets the other documents for the same repositories take pushes again, if they had given way to an earlier lead.
+fn lift_fences(state: &State<'_>, leading: &FollowRecord, others: &mut [FollowRecord]) {
+    for other in others.iter_mut().filter(|other| other.scope.overlaps(&leading.scope)) {
+        if matches!(&other.role, FollowRole::Superseded { by, .. } if leading.standing.lead.is_after(by)) {
+            other.role = FollowRole::Leading;
+            other.standing.lead = leading.standing.lead.clone();
+            other.since = state.index();
+        }
+    }
+}
+
+/// Lets the other documents stop waiting for a person, if they have given way for repositories that this site now follows.
+fn settle_fences(state: &State<'_>, following: &FollowRecord, others: &mut [FollowRecord]) {
+    for other in others {
+        if matches!(&other.role, FollowRole::Superseded { scope, .. } if following.scope.includes(scope)) {
+            other.role = FollowRole::Leading;
+            other.since = state.index();
+        }
+    }
+}
+
+fn add_source_caches(record: &mut FollowRecord, caches: &FollowScope) {
+    let all = record.standing.source_caches.union(caches);
+    record.standing.source_caches = if all.0.len() > SOURCE_CACHES_MAX { record.scope.clone() } else { all };
+}
+
+/// Takes the role from a backup, unless this site already knows of a later one.
+fn restore(state: &State<'_>, record: &mut FollowRecord, saved: &SavedRole) {
+    let is_undecided = matches!(record.role, FollowRole::Joining(_)) && !record.lead().is_after(&saved.lead);
+    if !is_undecided && !saved.lead.is_after(&record.lead()) {
+        return;
+    }
+    record.role = saved.role.clone();
+    record.source = saved.source;
+    record.position = None;
+    record.is_exact = false;
+    record.may_delete = false;
+    let has_taken_over = saved.role == FollowRole::Leading && saved.lead.is_after(&Lead::default());
+    record.advanced = if has_taken_over { state.index() } else { 0 };
+    let caches = record.standing.caches.take().or(Some(FollowScope::default()));
+    record.standing =
+        Standing { lead: saved.lead.clone(), clusters: saved.clusters.clone(), caches, ..Standing::default() };
 }
 
 fn declare(state: &State<'_>, record: &mut FollowRecord, document: u64, scope: &FollowScope) -> Applied {
@@ -213,9 +357,44 @@ fn declare(state: &State<'_>, record: &mut FollowRecord, document: u64, scope: &
         return conflict("the repositories cannot change during a hand-over".to_owned());
     }
     if !record.scope.includes(scope) {
-        (record.is_exact, record.may_delete) = (false, false);
+        record.is_exact = false;
+        record.may_delete = false;
     }
-    (record.document, record.scope) = (document, scope.clone());
+    record.document = document;
+    record.scope = scope.clone();
+    Ok(Ok(Outcome::Done))
+}
+
+fn define(
+    state: &State<'_>,
+    record: &mut FollowRecord,
+    document: u64,
+    scope: &FollowScope,
+    caches: &FollowScope,
+    copies_accounts: bool,
+) -> Applied {
+    if let Err(refusal) = declare(state, record, document, scope)? {
+        return Ok(Err(refusal));
+    }
+    let site = state.get(&keys::cluster_id())?.unwrap_or_default();
+    let adds_accounts = copies_accounts && !record.standing.copies_accounts;
+    record.standing.copies_accounts = copies_accounts;
+    match record.standing.caches.replace(caches.clone()) {
+        None if record.has_taken_over() && record.standing.lead == Lead::default() => {
+            record.standing.lead = Lead { is_take_over: true, time_ms: record.since_ms, site, ..Lead::default() };
+        }
+        Some(former) if (former != *caches || adds_accounts) && record.role.copies() => {
+            record.is_exact = false;
+            record.may_delete = false;
+            // The worker that has not compared all of this must not advance any more.
+            record.advanced = state.index();
+            record.standing.left_out = None;
+        }
+        _ => {}
+    }
+    if record.standing.lead.site.is_nil() && record.role == FollowRole::Leading {
+        record.standing.lead.site = site;
+    }
     Ok(Ok(Outcome::Done))
 }
 
@@ -225,9 +404,4 @@ fn changed(name: &DocumentName) -> Applied {
 
 fn conflict(reason: String) -> Applied {
     Ok(Err(Refusal::FollowConflict(reason)))
-}
-
-fn replace(state: &mut State<'_>, key: Vec<u8>, value: &impl Serialize) -> Result<(), StorageError> {
-    state.delete_long(key.clone())?;
-    state.put(key, value)
 }

@@ -6,7 +6,7 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::uses::{drop_former, queue, queued_ms, touch};
-use super::{Applied, State, blobs, blocks, follows, history, keys, listings, sizes};
+use super::{Applied, State, blobs, blocks, history, keys, listings, read_only, sizes};
 use crate::answer::{Collected, Outcome};
 use crate::level;
 use crate::names::RepositoryName;
@@ -57,7 +57,7 @@ pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> 
                     }
                 }
                 // On a slow link, the other blobs of its image may take longer than any push.
-                Candidate::Link(repository, digest) if follows::is_behind(state, &repository)? => {
+                Candidate::Link(repository, digest) if read_only::is_behind(state, &repository)? => {
                     let _touched = touch(state, &repository, &digest)?;
                 }
                 Candidate::Link(repository, digest) => {

@@ -31,6 +31,7 @@ pub(super) fn tag_changed(
     lineage: Lineage,
 ) -> Result<(), StorageError> {
     let time_ms = state.time_ms() + u64::from(Bug::ApplyDifferently.is_planted());
+    let lineage = Lineage { provenance: state.notes().provenance, ..lineage };
     let version = TagVersion { digest, time_ms, actor: state.actor().to_owned(), lineage };
     state.put(keys::version(repository, tag, state.index()), &version)?;
     let what = if digest.is_some() { Changed::TagPut } else { Changed::TagDelete };
@@ -102,7 +103,7 @@ pub(super) fn forget_pairs(
     Ok(are_all)
 }
 
-/// Records that a manifest was added to a repository or removed from it.
+/// Records that a manifest was added to a repository or removed from it, or that a blob has come late.
 pub(super) fn manifest_changed(
     state: &mut State<'_>,
     what: Changed,
@@ -134,6 +135,7 @@ fn record(
         previous,
         actor: state.actor().to_owned(),
         time_ms: state.time_ms(),
+        notes: state.notes(),
     };
     let place = Place { revision: state.index(), number: state.next_change() };
     CHANGES.append(state, &wire::encode(Kind::Row, &(place, change))?)

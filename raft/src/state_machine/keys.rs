@@ -215,6 +215,36 @@ pub(crate) fn follow_copied(name: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follow-copied/", name.as_bytes()])
 }
 
+/// The row with the tags that are on their way for it.
+pub(crate) fn follow_missing(name: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follow-missing/", name.as_bytes()])
+}
+
+/// The row with the eras, oldest first.
+pub(crate) fn eras() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"eras"])
+}
+
+/// The mark that the next proposal begins an era.
+pub(crate) fn era_ended() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"era-ended"])
+}
+
+/// The row with the last report of a follower of this site.
+pub(crate) fn follower(follower: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follower/", follower.as_bytes()])
+}
+
+/// One of the rows with the images of that report. The name of a cluster has no slash.
+pub(crate) fn follower_images(follower: &str, bucket: u8) -> Vec<u8> {
+    key(Keyspace::Reported, &[b"follower/", follower.as_bytes(), &[0, bucket]])
+}
+
+/// The row with the revision at which all followers were last asked for a report.
+pub(crate) fn followers_asked() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"followers-asked"])
+}
+
 /// The row with the revision at which a follower learned that its source has deleted a manifest.
 pub(crate) fn postponed(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     key(Keyspace::Postponed, &[repository.as_str().as_bytes(), &[0], &digest.to_key()])
@@ -258,6 +288,11 @@ pub(crate) fn all_held_secrets() -> Vec<u8> {
 /// The row with the secrets that an account has.
 pub(crate) fn held_secrets(account: &DocumentName) -> Vec<u8> {
     [all_held_secrets(), account.as_str().as_bytes().to_vec()].concat()
+}
+
+/// The row with the secrets that accounts have, but that do not work.
+pub(crate) fn disabled_secrets() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"secrets-disabled"])
 }
 
 /// The prefix of the accounts that have a secret.

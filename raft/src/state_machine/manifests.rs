@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::blobs::{bytes_missing, record_body};
-use super::{Applied, State, blobs, blocks, history, keys, listings, sizes, tags, uses};
+use super::{Applied, State, blobs, blocks, history, keys, listings, read_only, sizes, tags, uses};
 use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
 use crate::level;
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, Changed, LinkRecord, ManifestRecord, Parents, Referrer, Remains};
+use crate::records::{BlobRecord, Changed, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer, Remains};
 use crate::rules::MissingContent;
 
 /// The largest number of tags that one entry removes with a manifest.
@@ -52,6 +52,12 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
         return Ok(Err(Refusal::MediaTypeDiffers { media_type: present.media_type.clone() }));
     }
     let is_new = present.is_none();
+    if is_new
+        && !is_fetched
+        && let Some(refusal) = other_kept_type(state, put)?
+    {
+        return Ok(Err(refusal));
+    }
     let is_attached = put.subject.is_some() || put.tags.iter().any(|tag| tag.companion_of().is_some());
     if is_new && let Some(refusal) = sizes::over_quota(state, &put.repository, put.size, is_attached)? {
         return Ok(Err(refusal));
@@ -78,11 +84,26 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
     } else if !is_new && !is_fetched && state.exists(&mark)? {
         state.delete(mark);
     }
+    let postponed = keys::postponed(&put.repository, &put.digest);
+    if !is_new && state.level()? >= level::SITES && state.exists(&postponed)? {
+        state.delete(postponed);
+    }
     for tag in &put.tags {
         tags::put(state, &put.repository, tag, &put.digest)?;
     }
     sizes::pushed(state, &put.repository)?;
     Ok(Ok(Outcome::Done))
+}
+
+/// The refusal if the history keeps the manifest with another media type. The push would replace what an undo has to bring back.
+fn other_kept_type(state: &State<'_>, put: &ManifestPut) -> Result<Option<Refusal>, StorageError> {
+    let Some(former) = state.get::<FormerManifest>(&keys::former(&put.repository, &put.digest))? else {
+        return Ok(None);
+    };
+    let is_refused = former.record.media_type != put.media_type
+        && state.level()? >= level::KEPT_MEDIA_TYPES
+        && !read_only::is_copy(state, &put.repository)?;
+    Ok(is_refused.then_some(Refusal::MediaTypeDiffers { media_type: former.record.media_type }))
 }
 
 /// Writes the rows of a manifest that the repository did not hold. The caller has counted it in the record of its digest.

@@ -10,6 +10,8 @@ mod blobs;
 mod blocks;
 mod cursors;
 mod documents;
+pub(crate) mod eras;
+mod followers;
 mod follows;
 mod garbage;
 mod history;
@@ -21,6 +23,7 @@ pub(crate) mod long_rows;
 mod manifests;
 mod mirror;
 mod pulls;
+mod read_only;
 mod reader;
 mod reports;
 mod repositories;
@@ -61,6 +64,7 @@ pub(crate) fn apply(state: &mut State<'_>, proposal: &Proposal) -> Result<Answer
     if let Some(answer) = requests::remembered(state, proposal)? {
         return Ok(answer);
     }
+    eras::begin_if_due(state, proposal)?;
     state.begin(proposal);
     let answer = Answer { revision: state.index(), result: decide(state, proposal)? };
     requests::remember(state, proposal, &answer)?;
@@ -69,11 +73,12 @@ pub(crate) fn apply(state: &mut State<'_>, proposal: &Proposal) -> Result<Answer
 }
 
 fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
-    if let Some(refusal) = follows::refusal(state, &proposal.command)? {
+    if let Some(refusal) = read_only::refusal(state, &proposal.command)? {
         return Ok(Err(refusal));
     }
     match &proposal.command {
         Command::Follow(command) => follows::change(state, command),
+        Command::ChangeFollowers(action) => followers::change(state, action),
         Command::Found { cluster_id } => {
             if !state.exists(&keys::cluster_id())? {
                 state.put(keys::cluster_id(), cluster_id)?;
@@ -131,6 +136,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
                 // The state of a new cluster is measured and listed completely by this. Others go on when they collect.
                 sizes::measure(state)?;
                 listings::fill(state)?;
+                eras::end(state)?;
             }
             Ok(Ok(Outcome::Done))
         }

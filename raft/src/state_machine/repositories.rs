@@ -3,7 +3,7 @@
 use flotilla_storage::{Digest, StorageError};
 
 use super::manifests::Keep;
-use super::{Applied, State, blobs, blocks, history, keys, manifests, shelf, tags, uses};
+use super::{Applied, State, blobs, blocks, history, keys, manifests, tags, uses};
 use crate::answer::{Outcome, Refusal};
 use crate::level;
 use crate::names::{RepositoryName, Tag};
@@ -14,6 +14,9 @@ const REMOVED_MAX: usize = 100;
 
 /// How many deletions of a repository are remembered besides its last one. Each also hides what was deleted before it.
 pub(crate) const EARLIER_DELETIONS_MAX: usize = 16;
+
+/// The number of a deletion that keeps no record, from which it could get one.
+const ERASURE: u64 = 0;
 
 /// Begins or continues to remove a repository with its history.
 pub(super) fn erase(state: &mut State<'_>, repository: &RepositoryName) -> Applied {
@@ -26,14 +29,87 @@ pub(super) fn erase(state: &mut State<'_>, repository: &RepositoryName) -> Appli
             return Ok(Err(refusal));
         }
     }
+    state.delete_repository_as(ERASURE)?;
     let result = advance(state, repository, Keep::ForTags)?;
     if is_shelved && result.is_ok() {
-        state.delete(keys::deleted(repository));
-        for key in earlier_deletions(state, repository)? {
-            state.delete(key);
-        }
+        forget_deletions(state, repository)?;
     }
     Ok(result)
+}
+
+/// Erases some of the deleted manifests of a repository, and leaves its present ones alone. Without any, the answer is `otherwise`.
+pub(super) fn erase_history(state: &mut State<'_>, repository: &RepositoryName, otherwise: Refusal) -> Applied {
+    let digests = some(state, &keys::formers(repository))?;
+    if digests.is_empty() {
+        return Ok(Err(otherwise));
+    }
+    for digest in &digests {
+        if let Some(refusal) = blocks::refusal_below(state, repository, digest)? {
+            return Ok(Err(refusal));
+        }
+    }
+    for digest in &digests {
+        if state.is_full() || !history::forget_pairs(state, repository, digest)? {
+            break;
+        }
+        uses::drop_former(state, repository, digest)?;
+    }
+    if state.first_after(&keys::formers(repository), None)?.is_some() {
+        return Ok(Ok(Outcome::Unfinished));
+    }
+    forget_deletions(state, repository)?;
+    Ok(Ok(Outcome::Done))
+}
+
+fn forget_deletions(state: &mut State<'_>, repository: &RepositoryName) -> Result<(), StorageError> {
+    state.delete(keys::deleted(repository));
+    for key in earlier_deletions(state, repository)? {
+        state.delete(key);
+    }
+    Ok(())
+}
+
+/// Records that a follower has repeated a part of the deletion of a repository, so that it is hidden and can be restored as at the
+/// source. `at_source` is the number of that deletion.
+pub(super) fn copy_deletion(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    at_source: u64,
+) -> Result<(), StorageError> {
+    let deletion = match state.get::<RepositoryDeletion>(&keys::deleted(repository))? {
+        Some(same) if same.at_source == Some(at_source) => same,
+        earlier => {
+            if let Some(earlier) = earlier {
+                keep_earlier(state, repository, &earlier)?;
+            }
+            RepositoryDeletion { at_source: Some(at_source), ..new_deletion(state) }
+        }
+    };
+    state.put(keys::deleted(repository), &RepositoryDeletion { ended: state.index(), ..deletion })?;
+    if state.first_after(&keys::manifests(repository), None)?.is_none() {
+        // These belong to images that never arrived completely.
+        for digest in some(state, &keys::links(repository))? {
+            blobs::shelve(state, repository, &digest)?;
+        }
+    }
+    Ok(())
+}
+
+fn new_deletion(state: &State<'_>) -> RepositoryDeletion {
+    let actor = state.actor().to_owned();
+    RepositoryDeletion { began: state.index(), ended: u64::MAX, time_ms: state.time_ms(), actor, at_source: None }
+}
+
+fn keep_earlier(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    earlier: &RepositoryDeletion,
+) -> Result<(), StorageError> {
+    let mut known = earlier_deletions(state, repository)?;
+    if known.len() == EARLIER_DELETIONS_MAX {
+        state.delete(known.remove(0));
+    }
+    state.put(keys::earlier_deletion(repository, earlier.began), earlier)
 }
 
 /// Begins to remove a repository so that it can be restored, or continues its deletion.
@@ -48,18 +124,12 @@ pub(super) fn shelve(state: &mut State<'_>, repository: &RepositoryName) -> Appl
         return Ok(Err(refusal));
     }
     let earlier: Option<RepositoryDeletion> = state.get(&keys::deleted(repository))?;
-    let actor = state.actor().to_owned();
-    let deletion = RepositoryDeletion { began: state.index(), ended: u64::MAX, time_ms: state.time_ms(), actor };
-    let result = shelve_some(state, repository, deletion)?;
+    let result = shelve_some(state, repository, new_deletion(state))?;
     if let Some(earlier) = earlier
         && result.is_ok()
         && state.level()? >= level::EARLIER_DELETIONS
     {
-        let mut known = earlier_deletions(state, repository)?;
-        if known.len() == EARLIER_DELETIONS_MAX {
-            state.delete(known.remove(0));
-        }
-        state.put(keys::earlier_deletion(repository, earlier.began), &earlier)?;
+        keep_earlier(state, repository, &earlier)?;
     }
     Ok(result)
 }
@@ -97,13 +167,17 @@ pub(super) fn resume(state: &mut State<'_>, repository: &RepositoryName) -> Appl
     }
     match state.get(&keys::deleted(repository))? {
         Some(deletion) => shelve_some(state, repository, deletion),
-        None => advance(state, repository, Keep::ForTags),
+        None => {
+            state.delete_repository_as(ERASURE)?;
+            advance(state, repository, Keep::ForTags)
+        }
     }
 }
 
 fn shelve_some(state: &mut State<'_>, repository: &RepositoryName, deletion: RepositoryDeletion) -> Applied {
     // An undo must also find the part that the leader has deleted.
     state.act_as(&deletion.actor);
+    state.delete_repository_as(deletion.began)?;
     let result = advance(state, repository, Keep::Always)?;
     if result.is_ok() || deletion.began < state.index() {
         let ended = if result == Ok(Outcome::Unfinished) { u64::MAX } else { state.index() };
@@ -167,10 +241,11 @@ fn remove_some(
         && (!is_erased || state.first_after(&keys::formers(repository), None)?.is_none())
     {
         for digest in some(state, &keys::links(repository))? {
-            if !is_erased && let Some(link) = state.get(&keys::link(repository, &digest))? {
-                shelf::put(state, repository, &digest, &link)?;
+            if is_erased {
+                blobs::remove_link(state, repository, &digest, state.time_ms())?;
+            } else {
+                blobs::shelve(state, repository, &digest)?;
             }
-            blobs::remove_link(state, repository, &digest, state.time_ms())?;
         }
     }
     Ok(Ok(()))

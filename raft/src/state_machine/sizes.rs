@@ -7,9 +7,10 @@
 //! States from before level 2 have no sizes. There, collections go through all links and manifests once, some in each
 //! entry. Whatever lies before that position is included and kept current.
 
+use flotilla_storage::planted::Bug;
 use flotilla_storage::{Keyspace, StorageError};
 
-use super::{State, keys};
+use super::{State, keys, read_only};
 use crate::answer::Refusal;
 use crate::level;
 use crate::names::RepositoryName;
@@ -184,14 +185,19 @@ fn folders(repository: &RepositoryName) -> impl Iterator<Item = &str> {
     name.match_indices('/').take(QUOTA_DEPTH).map(|(end, _)| &name[..end])
 }
 
-/// The refusal if a repository may not hold `bytes` more.
+/// The refusal if a repository may not hold `bytes` more. The source of a follower has decided that for its copies.
 pub(super) fn over_quota(
     state: &State<'_>,
     repository: &RepositoryName,
     bytes: u64,
     may_be_signature: bool,
 ) -> Result<Option<Refusal>, StorageError> {
-    exceeded(state.rules(), repository, bytes, may_be_signature, |key| state.get(key), |key| state.get(key))
+    let refusal =
+        exceeded(state.rules(), repository, bytes, may_be_signature, |key| state.get(key), |key| state.get(key))?;
+    if refusal.is_some() && read_only::is_copy(state, repository)? && !Bug::QuotaStopsCopies.is_planted() {
+        return Ok(None);
+    }
+    Ok(refusal)
 }
 
 /// The refusal if a repository has no room for `bytes` that it keeps as deleted, and that would no longer count as such.

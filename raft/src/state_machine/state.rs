@@ -11,11 +11,13 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::{Layout, Reader, keys, long_rows};
+use crate::actor;
 use crate::answer::Refusal;
 use crate::command::Proposal;
 use crate::level;
 use crate::member::NodeId;
-use crate::names::RepositoryName;
+use crate::names::{DocumentName, RepositoryName};
+use crate::provenance::{ChangeNotes, CopyOrigin};
 use crate::records::RepositoryRecord;
 use crate::rules::Rules;
 use crate::wire::{self, Kind};
@@ -45,6 +47,9 @@ pub(crate) struct State<'a> {
     written: usize,
     time_ms: u64,
     actor: String,
+    notes: ChangeNotes,
+    /// The origins of the documents that the current entry copies.
+    document_origins: Vec<(DocumentName, CopyOrigin)>,
     rules: Arc<Rules>,
     layout: Layout,
     requests: &'a mut Requests,
@@ -71,6 +76,8 @@ impl<'a> State<'a> {
             written: 0,
             time_ms,
             actor: String::new(),
+            notes: ChangeNotes::default(),
+            document_origins: Vec::new(),
             rules,
             layout,
             requests,
@@ -154,6 +161,8 @@ impl<'a> State<'a> {
     pub(super) fn begin(&mut self, proposal: &Proposal) {
         self.time_ms = self.time_ms.max(proposal.time_ms);
         self.actor.clone_from(&proposal.actor);
+        self.notes = ChangeNotes::default();
+        self.document_origins.clear();
     }
 
     /// The current rules.
@@ -173,6 +182,38 @@ impl<'a> State<'a> {
     /// Records the rest of this entry's changes under another name.
     pub(super) fn act_as(&mut self, actor: &str) {
         actor.clone_into(&mut self.actor);
+    }
+
+    /// The notes for the changes that are made now.
+    pub(super) fn notes(&self) -> ChangeNotes {
+        self.notes
+    }
+
+    /// Records the next changes as copies that the document `follow` has made.
+    pub(super) fn copy_from(&mut self, origin: &CopyOrigin, follow: &DocumentName) {
+        let follower = format!("follow:{}", follow.name());
+        self.actor = match &origin.actor {
+            Some(original) => actor::copied(original, &follower),
+            None => follower,
+        };
+        self.notes = origin.notes;
+    }
+
+    /// Records the rest of this entry's changes as parts of the deletion of a repository.
+    pub(super) fn delete_repository_as(&mut self, number: u64) -> Result<(), StorageError> {
+        if self.level()? >= level::SITES {
+            self.notes.deletion = Some(number);
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_document_origins(&mut self, origins: &[(DocumentName, CopyOrigin)]) {
+        self.document_origins = origins.to_vec();
+    }
+
+    /// Where the change of a document in this entry was first made; `None` if here, or if that is not known.
+    pub(super) fn document_origin(&self, document: &DocumentName) -> Option<&CopyOrigin> {
+        self.document_origins.iter().find(|(name, _)| name == document).map(|(_, origin)| origin)
     }
 
     pub(super) fn requests(&self) -> &Requests {
@@ -254,6 +295,12 @@ impl<'a> State<'a> {
         let rows = long_rows::split(key, wire::encode(Kind::Row, value)?)?;
         rows.into_iter().for_each(|(key, value)| self.put_raw(key, value));
         Ok(())
+    }
+
+    /// Puts a row that may have been a long one.
+    pub(super) fn replace<T: Serialize>(&mut self, key: Vec<u8>, value: &T) -> Result<(), StorageError> {
+        self.delete_long(key.clone())?;
+        self.put(key, value)
     }
 
     /// The stored value of a row, without decoding it.

@@ -139,7 +139,7 @@ fn revert(
     if !is_possible || tags::check(state, repository, tag, digest, None)?.is_some() {
         return Ok(());
     }
-    let lineage = Lineage { push: record.as_ref().map(TagRecord::push), repeats: Some(to) };
+    let lineage = Lineage { push: record.as_ref().map(TagRecord::push), repeats: Some(to), ..Lineage::default() };
     tags::replace(state, repository, tag, current.as_ref(), record.as_ref(), lineage)
 }
 
@@ -150,10 +150,7 @@ pub(super) fn withdraw(
     digest: &Digest,
 ) -> Result<(), StorageError> {
     let Some(record) = state.get(&keys::manifest(repository, digest))? else { return Ok(()) };
-    let is_needed = state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
-        || state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0)
-        || blocks::refusal_below(state, repository, digest)?.is_some();
-    if is_needed {
+    if is_needed(state, repository, digest)? {
         return Ok(());
     }
     manifests::remove(state, repository, digest, record, Keep::Always)?;
@@ -161,4 +158,11 @@ pub(super) fn withdraw(
     let Some(mut former) = state.get::<FormerManifest>(&key)? else { return Ok(()) };
     former.remains.get_or_insert_default().is_withdrawn = true;
     state.put(key, &former)
+}
+
+/// Whether a tag, an index or a block needs a manifest.
+pub(super) fn is_needed(state: &State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+    Ok(state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
+        || state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0)
+        || blocks::refusal_below(state, repository, digest)?.is_some())
 }

@@ -102,7 +102,10 @@ impl Worker {
             let log_id = entry.log_id();
             state.set_index(log_id.index);
             let answer = match entry.payload {
-                EntryPayload::Blank => done_at(log_id.index),
+                EntryPayload::Blank => {
+                    state_machine::eras::end(&mut state)?;
+                    done_at(log_id.index)
+                }
                 EntryPayload::Membership(membership) => {
                     state.set_members(membership.nodes().map(|(id, _)| *id).collect())?;
                     applied.membership = StoredMembership::new(Some(log_id), membership);

@@ -4,8 +4,10 @@ use super::memory::Memory;
 use super::scenario::command;
 use crate::answer::Refusal;
 use crate::command::Command;
-use crate::command::{FollowAction, FollowCommand};
-use crate::follow::{FollowScope, Mirrored, SourcePosition};
+use crate::command::{FirstRole, FollowAction, FollowCommand, FollowStart};
+use crate::follow::{FollowRecord, FollowRole, FollowScope, Lead, Mirrored, SavedRole, SourcePosition};
+use crate::follow_records::FollowRecords;
+use crate::state_machine::keys;
 
 /// Returns the revision.
 fn act(memory: &mut Memory, name: &str, since: u64, action: FollowAction) -> Result<u64, Refusal> {
@@ -65,4 +67,146 @@ fn nothing_arrives_twice_or_after_a_take_over_whatever_happens_to_the_document()
     declare(&mut memory, "follow/a", leads).unwrap();
     declare(&mut memory, "follow/renamed", 0).unwrap();
     memory.one(command("delete-tag app v2")).result.unwrap();
+}
+
+/// A site at level 8 with one image and the document `follow/a` for everything except `hub/**`.
+struct Site(Memory);
+
+impl Site {
+    fn new(first: FirstRole) -> Self {
+        let mut memory = Memory::default();
+        memory.one(command("level 8"));
+        memory.one(command("put app m v1,v2 -"));
+        let document = memory.one(command("document follow/a - text")).revision;
+        let action = FollowAction::Define {
+            document,
+            scope: scope("**"),
+            caches: scope("hub/**"),
+            copies_accounts: false,
+            first,
+        };
+        act(&mut memory, "follow/a", 0, action).unwrap();
+        Self(memory)
+    }
+
+    fn record(&self) -> FollowRecord {
+        self.0.row::<FollowRecords>(&keys::follows()).unwrap().0.remove(0)
+    }
+
+    fn act(&mut self, action: FollowAction) -> Result<u64, Refusal> {
+        let since = self.record().since;
+        act(&mut self.0, "follow/a", since, action)
+    }
+
+    fn takes_pushes(&mut self, repository: &str) -> bool {
+        self.0.one(command(&format!("put {repository} m pushed -"))).result.is_ok()
+    }
+}
+
+fn scope(pattern: &str) -> FollowScope {
+    FollowScope(vec![pattern.into()])
+}
+
+fn lead(number: u64) -> Lead {
+    Lead { number, is_take_over: true, ..Lead::default() }
+}
+
+#[test]
+fn the_record_alone_decides_what_is_followed() {
+    let mut site = Site::new(FirstRole::Following);
+    assert!(matches!(site.0.one(command("fetch app n v3 -")).result, Err(Refusal::Followed { .. })));
+    site.0.one(command("fetch hub/redis n v3 -")).result.unwrap();
+    site.0.one(command("delete-tag hub/redis v3")).result.unwrap();
+}
+
+#[test]
+fn a_site_with_images_takes_pushes_until_a_comparison_is_accepted() {
+    let mut site = Site::new(FirstRole::Joining);
+    assert!(site.takes_pushes("app"));
+    site.act(FollowAction::Stop("it has other images".into())).unwrap();
+    assert!(site.takes_pushes("app"));
+    assert!(site.act(deletion(0, "v1")).is_err());
+
+    let source = uuid::Uuid::from_u128(9);
+    site.act(FollowAction::Begin {
+        source,
+        lead: lead(1),
+        caches: FollowScope::default(),
+        known: None,
+        start: FollowStart::Discarding,
+    })
+    .unwrap();
+    assert!(!site.takes_pushes("app"));
+}
+
+#[test]
+fn a_take_over_gets_out_of_every_role_with_a_higher_number() {
+    let mut site = Site::new(FirstRole::Leading);
+    site.act(FollowAction::Yield { scope: scope("prod/**"), to: lead(4) }).unwrap();
+    assert!(!site.takes_pushes("prod/app") && site.takes_pushes("app"));
+    assert!(site.act(deletion(0, "v1")).is_err(), "nothing is deleted until a person resumes");
+
+    site.act(FollowAction::TakeOver { above: 0 }).unwrap();
+    assert_eq!(site.record().lead().number, 5);
+    assert!(site.takes_pushes("prod/app"));
+
+    site.act(FollowAction::HandOver(uuid::Uuid::from_u128(9))).unwrap();
+    assert!(!site.takes_pushes("app"));
+    site.act(FollowAction::TakeOver { above: 7 }).unwrap();
+    assert_eq!(site.record().lead().number, 8);
+    assert!(site.takes_pushes("app"));
+}
+
+#[test]
+fn a_hand_over_with_an_old_number_is_ignored() {
+    let mut site = Site::new(FirstRole::Following);
+    site.act(FollowAction::Learn {
+        lead: lead(2),
+        clusters: Vec::new(),
+        caches: FollowScope::default(),
+        is_other_older: false,
+    })
+    .unwrap();
+    assert!(site.act(FollowAction::Succeed { number: 2 }).is_err());
+    assert!(!site.takes_pushes("app"));
+    site.act(FollowAction::Succeed { number: 3 }).unwrap();
+    assert!(site.takes_pushes("app"));
+}
+
+#[test]
+fn a_backup_brings_its_role_unless_the_site_knows_a_later_one() {
+    let saved = |number, role| {
+        let saved = SavedRole { scope: scope("**"), role, lead: lead(number), source: None, clusters: Vec::new() };
+        FollowAction::Restore(saved)
+    };
+    let mut site = Site::new(FirstRole::Following);
+    site.act(saved(2, FollowRole::Leading)).unwrap();
+    assert!(site.takes_pushes("app"));
+    site.act(saved(1, FollowRole::Following)).unwrap();
+    assert_eq!((site.record().role, site.record().lead().number), (FollowRole::Leading, 2));
+}
+
+#[test]
+fn every_switch_declares_the_clusters_that_reported_to_the_source() {
+    for switch in [FollowAction::TakeOver { above: 0 }, FollowAction::Succeed { number: 1 }] {
+        let mut site = Site::new(FirstRole::Following);
+        let clusters = vec!["eu".into()];
+        site.act(FollowAction::Learn { lead: lead(0), clusters, caches: scope("x"), is_other_older: false }).unwrap();
+        let head = keys::report_head(&"cluster/eu".parse().unwrap());
+        assert!(!site.0.rows.contains_key(&head));
+        site.act(switch).unwrap();
+        assert!(site.0.rows.contains_key(&head));
+    }
+}
+
+#[test]
+fn accounts_that_are_added_to_the_document_need_a_comparison() {
+    let mut site = Site::new(FirstRole::Following);
+    site.act(deletion(0, "v1")).unwrap();
+    assert!(site.record().is_exact && site.record().may_delete);
+    let document = site.0.one(command("document follow/a - other")).revision;
+    let (scope, caches) = (scope("**"), scope("hub/**"));
+    site.act(FollowAction::Define { document, scope, caches, copies_accounts: true, first: FirstRole::Following })
+        .unwrap();
+    assert!(!site.record().is_exact && !site.record().may_delete);
 }

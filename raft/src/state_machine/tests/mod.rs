@@ -419,7 +419,7 @@ fn a_manifest_with_thousands_of_tags_goes_in_entries_of_a_thousand_tags_each_and
         match change.what {
             Changed::TagDelete => *removed.entry(place.revision).or_default() += 1,
             Changed::ManifestDelete => assert_eq!(place, Place { revision: last.revision, number: 1 }),
-            Changed::TagPut | Changed::ManifestPut | Changed::TagRenew => {}
+            Changed::TagPut | Changed::ManifestPut | Changed::TagRenew | Changed::LateBlob => {}
         }
     }
     assert_eq!(removed.into_values().collect::<Vec<_>>(), [1000, 1000, 1000, 1]);

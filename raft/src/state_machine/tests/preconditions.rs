@@ -46,6 +46,7 @@ fn holds(memory: &Memory, name: &str) -> bool {
 fn samples() -> Vec<Command> {
     let mut samples: Vec<Command> = wire_tests::commands().into_iter().map(|(_, command)| command).collect();
     samples.extend(wire_tests::account_commands());
+    samples.extend(wire_tests::follower_commands());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples

@@ -1,0 +1,134 @@
+//! What clients may not change, because it is a copy of another site (invariant I40).
+
+use flotilla_storage::{Digest, StorageError};
+
+use super::{State, keys};
+use crate::answer::Refusal;
+use crate::command::{Command, DocumentChange, UndoAction};
+use crate::follow::{FollowLag, FollowRecord, FollowRole, is_account_document};
+use crate::follow_records::FollowRecords;
+use crate::level;
+use crate::names::{DocumentName, RepositoryName};
+
+/// The state of all `follow` documents.
+pub(super) fn records(state: &State<'_>) -> Result<Vec<FollowRecord>, StorageError> {
+    Ok(state.get::<FollowRecords>(&keys::follows())?.unwrap_or_default().0)
+}
+
+/// Whether only a follower's copying can add to a repository, by the rules of [`level::SITES`].
+pub(super) fn is_copy(state: &State<'_>, repository: &RepositoryName) -> Result<bool, StorageError> {
+    Ok(cache_refusal(state, repository)?.is_some())
+}
+
+/// Whether images may be on their way to a repository, by the rules of level 7. Later, the follower touches their blobs.
+pub(super) fn is_behind(state: &State<'_>, repository: &RepositoryName) -> Result<bool, StorageError> {
+    let covers = |it: &FollowRecord| it.role == FollowRole::Following && it.scope.covers(repository.as_str());
+    let Some(record) = records(state)?.into_iter().find(covers) else { return Ok(false) };
+    let lag: FollowLag = state.get(&keys::follow_lag(record.name.name()))?.unwrap_or_default();
+    Ok(!record.knows_caches() && (!record.is_exact || lag.waiting_until > 0))
+}
+
+/// Ends the following when its document is deleted. That a site has taken over, or has followed, is remembered.
+pub(super) fn release(state: &mut State<'_>, name: &DocumentName) -> Result<(), StorageError> {
+    if name.kind() != "follow" {
+        return Ok(());
+    }
+    let mut all = records(state)?;
+    if let Some(place) = all.iter().position(|record| record.name == *name && !record.has_taken_over()) {
+        let record = &mut all[place];
+        let has_followed = record.position.is_some() || record.lead().number > 0;
+        if record.knows_caches() && has_followed {
+            record.standing.lead = record.lead();
+            record.role = FollowRole::Released;
+            record.since = state.index();
+        } else {
+            all.remove(place);
+        }
+    }
+    state.replace(keys::follows(), &FollowRecords(all))?;
+    forget_source(state, name)
+}
+
+/// Deletes the rows that describe the source of a document.
+pub(super) fn forget_source(state: &mut State<'_>, name: &DocumentName) -> Result<(), StorageError> {
+    for key in [keys::follow_lag, keys::follow_coming, keys::follow_copied] {
+        state.delete_long(key(name.name()))?;
+    }
+    if state.level()? >= level::SITES {
+        state.delete_long(keys::follow_missing(name.name()))?;
+    }
+    Ok(())
+}
+
+/// The refusal if a command would change a copy.
+pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Refusal>, StorageError> {
+    let repositories = match command {
+        Command::PutManifest(put) | Command::RestorePartialManifest { put, is_fetched: false } => vec![&put.repository],
+        Command::DeleteTag { repository, .. }
+        | Command::DeleteManifest { repository, .. }
+        | Command::DeleteUnneededManifest { repository, .. }
+        | Command::UnlinkBlob { repository, .. }
+        | Command::CollectUntagged { repository, .. }
+        | Command::DeleteRepository { repository }
+        | Command::ShelveRepository { repository } => vec![repository],
+        Command::RollBackTag(rollback) => vec![&rollback.repository],
+        Command::MoveTags(changes) => changes.iter().map(|change| &change.repository).collect(),
+        Command::Undo(steps) => steps
+            .iter()
+            .filter(|step| !matches!(step.action, UndoAction::ForgetDeletion(_)))
+            .map(|step| &step.repository)
+            .collect(),
+        Command::FetchManifest(put) | Command::RestorePartialManifest { put, is_fetched: true } => {
+            return cache_refusal(state, &put.repository);
+        }
+        Command::EvictManifest { repository, .. } => return cache_refusal(state, repository),
+        Command::ChangeDocuments { changes, .. }
+        | Command::ChangeRetention { changes, .. }
+        | Command::ChangeBlocks { changes, .. }
+        | Command::ChangeDelegated { changes, .. } => return document_refusal(state, changes),
+        Command::ChangeAccounts(change) => return document_refusal(state, &change.documents.changes),
+        _ => return Ok(None),
+    };
+    for record in records(state)? {
+        for repository in &repositories {
+            // A record of level 7 does not name the caches, but only these have fetched manifests.
+            if let Some(refusal) = record.refusal(repository)
+                && (record.knows_caches() || state.first_after(&keys::all_fetched(repository), None)?.is_none())
+            {
+                return Ok(Some(refusal));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn cache_refusal(state: &State<'_>, repository: &RepositoryName) -> Result<Option<Refusal>, StorageError> {
+    Ok(records(state)?.iter().filter(|record| record.knows_caches()).find_map(|record| record.refusal(repository)))
+}
+
+fn document_refusal(state: &State<'_>, changes: &[DocumentChange]) -> Result<Option<Refusal>, StorageError> {
+    if state.level()? < level::SITES {
+        return Ok(None);
+    }
+    for record in records(state)?.into_iter().filter(|record| record.role.copies()) {
+        let copied: Vec<(DocumentName, Digest)> =
+            state.get(&keys::follow_copied(record.name.name()))?.unwrap_or_default();
+        for DocumentChange { name, .. } in changes.iter().filter(|change| is_account_document(&change.name)) {
+            if copied.iter().any(|(copy, _)| copy == name) {
+                return Ok(Some(Refusal::DocumentCopied { name: name.clone(), follow: record.name }));
+            }
+        }
+    }
+    Ok(None)
+}
+
+impl FollowRecord {
+    /// Why clients may not change a repository, if this is the reason.
+    pub fn refusal(&self, repository: &RepositoryName) -> Option<Refusal> {
+        match self.role {
+            _ if !self.is_read_only(repository) => None,
+            FollowRole::HandingOver => Some(Refusal::HandingOver),
+            _ => Some(Refusal::Followed { repository: repository.clone(), follow: self.name.clone() }),
+        }
+    }
+}
