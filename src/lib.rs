@@ -10,6 +10,7 @@ mod blocking;
 mod cli;
 mod cluster;
 mod config;
+mod contacts;
 mod documents;
 mod escape;
 mod feed;

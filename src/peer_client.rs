@@ -244,6 +244,11 @@ impl PeerClient {
         self.read(peer, "/reporters", limit).await
     }
 
+    /// When the peer last heard from other sites. Releases before 0.15 answer 404.
+    pub(crate) async fn contacts<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
+        self.read(peer, "/contacts", limit).await
+    }
+
     /// The workers of the leader that keep failing. Releases before 0.15 answer 404.
     pub(crate) async fn worker_failures<T: DeserializeOwned>(
         &self,

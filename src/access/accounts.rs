@@ -5,18 +5,18 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_raft::secrets::Fingerprint;
 use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
 use super::token::Claims;
 use super::{ADMINS, LoginError, OPERATOR};
-use crate::documents::access::{ANONYMOUS, AccessRules, Permission};
-use crate::documents::account::{Robot, User};
+use crate::documents::access::{AccessRules, Permission, subjects};
+use crate::documents::account::{Robot, User, account_secret};
 use crate::documents::in_force::InForce;
 use crate::documents::issuer::{BrowserLogin, Issuer, TOKEN_LIFETIME_MAX};
 use crate::documents::revocations::Revocations;
-use crate::kubernetes::ServiceAccount;
 use crate::secret::Secret;
 
 /// The kinds of documents that are read here.
@@ -35,10 +35,7 @@ pub(crate) struct Identity {
 
 impl Identity {
     pub(super) fn new(name: &str, groups: Vec<String>) -> Self {
-        let mut subjects = vec![ANONYMOUS.to_owned(), name.to_owned()];
-        subjects.extend(groups.iter().map(|group| format!("group:{group}")));
-        subjects.extend(ServiceAccount::of_name(name).map(|account| format!("serviceaccount:{}/*", account.namespace)));
-        Self { name: name.into(), groups, subjects }
+        Self { name: name.into(), subjects: subjects(name, &groups), groups }
     }
 }
 
@@ -104,21 +101,33 @@ impl Accounts {
             documents.issuers(registry)?.into_iter().map(|issuer| (issuer.revision, issuer.content)).collect();
         let (rules, revocations) = (documents.access(registry)?, documents.revocations(registry)?);
         let mut accounts = Self { cluster, changed, issuers, rules, revocations, ..Self::default() };
-        documents.users(registry)?.iter().for_each(|user| accounts.add_user(&user.content, user.revision));
-        documents.robots(registry)?.iter().for_each(|robot| accounts.add_robot(&robot.content, robot.revision));
+        let disabled = registry.disabled_secrets()?;
+        for user in documents.users(registry)? {
+            accounts.add_user(&user.content, user.revision, &disabled);
+        }
+        for robot in documents.robots(registry)? {
+            accounts.add_robot(&robot.content, robot.revision, &disabled);
+        }
         Ok(accounts)
     }
 
-    fn add_user(&mut self, user: &User, revision: u64) {
+    /// A `disabled` secret has ended although its account has it, because the document is a copy or another site has ended it.
+    fn add_user(&mut self, user: &User, revision: u64, disabled: &BTreeSet<Fingerprint>) {
         self.add(format!("user:{}", user.name), &user.groups, revision);
-        self.passwords.insert(user.name.clone(), user.password.clone());
+        if !disabled.contains(&user.secret().named) {
+            self.passwords.insert(user.name.clone(), user.password.clone());
+        }
     }
 
-    fn add_robot(&mut self, robot: &Robot, revision: u64) {
+    fn add_robot(&mut self, robot: &Robot, revision: u64, disabled: &BTreeSet<Fingerprint>) {
         let identity = self.add(format!("robot:{}", robot.name), &robot.groups, revision);
-        self.tokens.extend(
-            robot.tokens.iter().filter_map(|token| Some((token.hash()?, (identity.clone(), token.expires_at())))),
-        );
+        for token in &robot.tokens {
+            if let Some(hash) = token.hash()
+                && !disabled.contains(&account_secret(&robot.name, &hash).named)
+            {
+                self.tokens.insert(hash, (identity.clone(), token.expires_at()));
+            }
+        }
     }
 
     fn add(&mut self, name: String, groups: &[String], revision: u64) -> Arc<Identity> {
@@ -263,8 +272,8 @@ rules:
             ),
         ] {
             match name.split('/').next() {
-                Some("user") => accounts.add_user(&User::parse(&text).expect(name), 7),
-                Some("robot") => accounts.add_robot(&Robot::parse(&text).expect(name), 7),
+                Some("user") => accounts.add_user(&User::parse(&text).expect(name), 7, &BTreeSet::new()),
+                Some("robot") => accounts.add_robot(&Robot::parse(&text).expect(name), 7, &BTreeSet::new()),
                 Some("issuer") => accounts.issuers.push((7, Issuer::parse(&text).expect(name).into())),
                 _ => accounts.rules = AccessRules::parse(&text).expect(name).into(),
             }

@@ -38,6 +38,7 @@ use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use crate::config::{Auth, Config};
+pub(crate) use crate::documents::access::ADMINS;
 use crate::documents::access::Permission;
 use crate::documents::in_force::InForce;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
@@ -53,9 +54,6 @@ use refusals::LoginRefusals;
 pub(crate) use sign_on::{Callback, SIGN_ON_LIMIT};
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
 use turn::Turn;
-
-/// Members of this group may do everything, whatever the access rules say.
-pub(crate) const ADMINS: &str = "admins";
 
 /// The name of clients that prove that they have the cluster secret. They may do everything.
 pub(crate) const OPERATOR: &str = "operator";

@@ -36,7 +36,10 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     params((
         "current" = Option<bool>, Query,
         description = "Only answer if a majority confirms that this node knows the current members",
-    ), ("tasks" = Option<bool>, Query, description = "Include the background tasks of all nodes")),
+    ), ("tasks" = Option<bool>, Query, description = "Include the background tasks of all nodes"), (
+        "sites" = Option<bool>, Query,
+        description = "Whether the problems between two sites count for the verdict; default: true, but false with `tasks`",
+    )),
     responses(
         (status = 200, body = ClusterStatus, description = "The state of the cluster and its members"),
         (status = 503, description = "This node does not belong to a cluster yet, or there is no quorum"),
@@ -50,8 +53,13 @@ async fn cluster(node: web::Data<Node>, request: HttpRequest) -> Result<web::Jso
     let config = node.config.clone();
     let recovers = blocking_http(move || Ok::<_, HttpError>(is_recovery_requested(&config.data_dir))).await?;
     let mut status = ClusterStatus { recovers, ..status(&node).await? };
-    if query(&request, "tasks").is_none_or(|tasks| tasks != "true") {
+    let has_tasks = query(&request, "tasks").is_some_and(|tasks| tasks == "true");
+    if !has_tasks {
         status.tasks.clear();
+    }
+    // `status --wait` of release 0.14 asks for the tasks, and must not wait for another site.
+    if !query(&request, "sites").map_or(!has_tasks, |sites| sites == "true") {
+        status.verdict = status.own_verdict();
     }
     Ok(web::Json(status))
 }

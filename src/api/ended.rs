@@ -1,9 +1,11 @@
 //! The revocations and the ended passwords and tokens of all accounts, for backups.
 
+use std::collections::BTreeSet;
+
 use actix_web::{HttpRequest, HttpResponse, get, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::secrets::{ENDED_MAX, EndedRecord, EndedRecords, affects_secrets};
-use flotilla_raft::{DocumentName, level};
+use flotilla_raft::secrets::{ENDED_MAX, EndedRecord, EndedRecords, Fingerprint, affects_secrets};
+use flotilla_raft::{DocumentName, WholeState as _, level};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -41,12 +43,17 @@ pub(crate) struct EndedAccount {
     /// The fingerprints of its former passwords or tokens, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) fingerprints: Vec<String>,
+    /// The fingerprints of secrets that it still has, but that have ended and do not work.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) disabled: Vec<String>,
 }
 
 impl EndedAccount {
-    fn new(account: String, record: &EndedRecord) -> Self {
+    fn new(account: String, record: &EndedRecord, disabled: &BTreeSet<Fingerprint>) -> Self {
         let revoked = if record.revoked_ms > 0 { Some(revocation_time(record.revoked_ms)) } else { None };
-        Self { account, revoked, fingerprints: record.fingerprints.iter().map(ToString::to_string).collect() }
+        let fingerprints = record.fingerprints.iter().map(ToString::to_string).collect();
+        let disabled = record.fingerprints.iter().filter(|it| disabled.contains(it)).map(ToString::to_string).collect();
+        Self { account, revoked, fingerprints, disabled }
     }
 
     fn record(&self) -> Result<EndedRecord, String> {
@@ -77,7 +84,9 @@ pub(super) async fn list_revocations(node: web::Data<Node>, request: HttpRequest
     let revision = node.consensus.applied_index();
     let after = query(&request, "after").map(|after| after.to_string()).unwrap_or_default();
     let records = account_changes::records_after(&node.consensus, after).await?;
-    let accounts = records.into_iter().map(|(account, record)| EndedAccount::new(account, &record)).collect();
+    let disabled = node.consensus.registry().disabled_secrets()?;
+    let accounts =
+        records.into_iter().map(|(account, record)| EndedAccount::new(account, &record, &disabled)).collect();
     Ok(at_revision(revision, freshness, &EndedAccounts { accounts }))
 }
 
@@ -101,8 +110,10 @@ pub(super) async fn add_revocations(
     let Object(EndedAccounts { accounts }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"accounts\": […]}}: {error}")))?;
     let mut records = EndedRecords::new();
+    let mut disabled = Vec::new();
     for (number, ended) in accounts.iter().enumerate() {
         let record = ended.record().map_err(|reason| refused(format_args!("accounts[{number}].{reason}")))?;
+        disabled.extend(record.fingerprints.iter().filter(|it| ended.disabled.contains(&it.to_string())));
         if records.insert(ended.account.to_lowercase(), record).is_some() {
             return Err(refused(format_args!("accounts[{number}].account: it is listed twice")));
         }
@@ -112,7 +123,7 @@ pub(super) async fn add_revocations(
             "this needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again",
         ));
     }
-    let command = account_changes::addition(&node.consensus, records).await.map_err(unavailable)?;
+    let command = account_changes::addition(&node.consensus, records, disabled).await.map_err(unavailable)?;
     let revision = change(&node, command).await?;
     Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed: Vec::new() }))
 }

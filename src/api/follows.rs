@@ -1,21 +1,31 @@
 //! The HTTP API for the sites that this one follows.
 
-use actix_web::{HttpRequest, HttpResponse, get, post, web};
+use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
 use flotilla_raft::DocumentName;
+use flotilla_raft::json::Object;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
+use super::documents::refused;
+use super::secret_files::list_secret_files;
 use crate::documents::access::Permission;
-use crate::follow::{FollowStatus, OnlyHere};
+use crate::follow::saved::SiteRoles;
+use crate::follow::{FollowStatus, OnlyHere, ResumeOptions};
+use crate::http::body::read_body;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
+use crate::reporters::followers::FollowerStatus;
+
+/// The maximum size of the roles of a backup, in bytes.
+const ROLES_MAX: u64 = 1 << 20;
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes.service(list_follows).service(take_over).service(hand_over).service(resume_following);
+    routes.service(list_roles).service(restore_roles).service(list_secret_files);
 }
 
 /// The `follow` documents.
@@ -24,9 +34,18 @@ pub(crate) struct FollowList {
     pub(crate) follows: Vec<FollowStatus>,
     /// With `ask`: the current revision of that site; null if it does not answer.
     pub(crate) source_revision: Option<u64>,
+    /// With `ask`: the id of its cluster.
+    #[serde(default)]
+    pub(crate) source_cluster: Option<String>,
+    /// With `ask` and the permission `audit`: why that site does not answer.
+    #[serde(default)]
+    pub(crate) source_error: Option<String>,
+    /// With the permission `audit`: the sites that follow this one.
+    #[serde(default)]
+    pub(crate) followers: Vec<FollowerStatus>,
 }
 
-/// Says how far this site has followed others.
+/// Says how far this site has followed others, and which ones follow it.
 ///
 /// Errors may name repositories, so they need the permission `audit`.
 #[utoipa::path(
@@ -35,19 +54,27 @@ pub(crate) struct FollowList {
 )]
 #[get("/api/v1/follows")]
 async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let (freshness, site) = (node.catch_up().await?, node.follows.clone());
-    let mut follows = blocking_http(move || site.statuses()).await?;
-    if !client(&request)?.may(Permission::Audit, None) {
-        follows
-            .iter_mut()
-            .flat_map(|status| &mut status.error)
-            .for_each(|error| *error = "an administrator can see why".to_owned());
+    let freshness = node.catch_up().await?;
+    // This also asks the other nodes what they have heard.
+    let followers = node.upkeep.followers().statuses().await?;
+    let site = node.follows.clone();
+    let follows = blocking_http(move || site.statuses()).await?;
+    let mut list = FollowList { follows, source_revision: None, source_cluster: None, source_error: None, followers };
+    if let Some(name) = query(&request, "ask") {
+        match node.follows.ask_source(&document(&name)?).await {
+            Ok(other) => {
+                list.source_revision = Some(other.position.revision);
+                list.source_cluster = Some(other.cluster.to_string());
+            }
+            Err(error) => list.source_error = Some(error.message()),
+        }
     }
-    let source_revision = match query(&request, "ask") {
-        Some(name) => node.follows.source_revision(&document(&name)?).await,
-        None => None,
-    };
-    Ok(at_revision(node.consensus.applied_index(), freshness, &FollowList { follows, source_revision }))
+    if !client(&request)?.may(Permission::Audit, None) {
+        list.follows.iter_mut().for_each(FollowStatus::hide_names);
+        list.source_error = None;
+        list.followers.clear();
+    }
+    Ok(at_revision(node.consensus.applied_index(), freshness, &list))
 }
 
 /// Stops following, and takes pushes. Applying the document again does not change that.
@@ -69,8 +96,15 @@ async fn hand_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web
 
 /// Follows the other site although this one has stopped or has taken over, and lists what only this one has.
 #[utoipa::path(
-    params(("name" = String, Path), ("dry_run" = Option<bool>, Query, description = "Only list it")),
-    responses((status = 200, body = OnlyHere), (status = 409, description = "The other site does not answer, or follows this one")),
+    params(
+        ("name" = String, Path),
+        ("dry_run" = Option<bool>, Query, description = "Only list it"),
+        ("force" = Option<bool>, Query, description = "Follow even if this site has led later than the other one"),
+    ),
+    responses(
+        (status = 200, body = OnlyHere),
+        (status = 409, description = "The other site does not answer, follows this one, or led before it"),
+    ),
 )]
 #[post("/api/v1/follows/{name}/resume")]
 async fn resume_following(
@@ -79,7 +113,36 @@ async fn resume_following(
     name: web::Path<String>,
 ) -> Result<web::Json<OnlyHere>, HttpError> {
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
-    node.follows.resume(&document(&name)?, is_dry_run).await.map(web::Json)
+    let is_forced = query(&request, "force").is_some_and(|value| value == "true");
+    node.follows.resume(&document(&name)?, ResumeOptions { is_dry_run, is_forced }).await.map(web::Json)
+}
+
+/// Lists the roles of the `follow` documents, for a backup.
+#[utoipa::path(responses((status = 200, body = SiteRoles)))]
+#[get("/api/v1/follow-roles")]
+async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let freshness = node.catch_up().await?;
+    let site = node.follows.clone();
+    let roles = blocking_http(move || site.roles()).await?;
+    Ok(at_revision(node.consensus.applied_index(), freshness, &roles))
+}
+
+/// Takes the roles of a backup, unless this site knows of a later switch.
+#[utoipa::path(
+    request_body = SiteRoles,
+    responses((status = 204, description = "Done"), (status = 409, description = "An upgrade is not complete")),
+)]
+#[put("/api/v1/follow-roles")]
+async fn restore_roles(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(&request, payload, ROLES_MAX, node.config.body_timeout, &mut memory).await?;
+    let Object(roles) = serde_json::from_slice(&body).map_err(refused)?;
+    node.follows.restore_roles(roles).await?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 fn document(name: &str) -> Result<DocumentName, HttpError> {

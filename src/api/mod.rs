@@ -26,6 +26,7 @@ pub(crate) mod repositories;
 pub(crate) mod retention;
 pub(crate) mod running;
 pub(crate) mod scrub;
+pub(crate) mod secret_files;
 mod source;
 pub(crate) mod status;
 pub(crate) mod tags;

@@ -231,11 +231,15 @@ pub(crate) struct RepositoryDeleted {
     pub(crate) revision: u64,
     /// Until when it can be restored, in RFC 3339 format; null if it was erased.
     pub(crate) restorable_until: Option<String>,
+    /// Whether only its history was erased, because it follows another site; missing otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) only_history: bool,
 }
 
 /// Deletes a repository with all its images. It can be restored within `history`.
 ///
-/// Until it is gone, pushes to it get 503. If this request is interrupted, the leader deletes the rest.
+/// Until it is gone, pushes to it get 503. If this request is interrupted, the leader deletes the rest. If it follows
+/// another site, only what that site has deleted can be erased.
 #[utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),
@@ -257,12 +261,21 @@ async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Resul
             "erasing a repository needs the permission admin: delete it without erasing, or ask an administrator";
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
     }
+    if erases && let Some(revision) = node.follows.erase_history(repository.name()).await? {
+        node.consensus.wait_applied_everywhere(revision).await;
+        let erased = RepositoryDeleted { revision, restorable_until: None, only_history: true };
+        return Ok(at_revision(revision, Freshness::Current, &erased));
+    }
     node.oci.check_deletable(&repository, None).await?;
     super::require_level(&node, level::RETENTION).await?;
     let answer = node.upkeep.delete_repository(repository.name(), erases).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     node.consensus.wait_applied_everywhere(answer.revision).await;
     let kept_until_ms = repository.deletion()?.map(|it| it.kept_until_ms(repository.name(), &node.consensus.rules()));
-    let deleted = RepositoryDeleted { revision: answer.revision, restorable_until: kept_until_ms.map(rfc3339) };
+    let deleted = RepositoryDeleted {
+        revision: answer.revision,
+        restorable_until: kept_until_ms.map(rfc3339),
+        only_history: false,
+    };
     Ok(at_revision(answer.revision, Freshness::Current, &deleted))
 }

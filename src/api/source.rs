@@ -3,29 +3,46 @@
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use actix_web::{HttpRequest, get, web};
+use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_raft::follow::FollowRole;
+use flotilla_raft::follow::{FollowRole, FollowerIdentity, SourcePosition};
+use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentName, RepositoryName, level};
-use flotilla_storage::Digest;
+use flotilla_storage::{Digest, StorageError};
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use utoipa_actix_web::service_config::ServiceConfig;
 
-use super::documents::refused;
+use super::blocks::tags_that_have_left;
+use super::documents::{refused, unavailable};
+use crate::contacts::{FollowerContact, SILENT_AFTER};
 use crate::documents::access::Permission;
+use crate::documents::account_changes;
+use crate::documents::block::Block;
 use crate::documents::follow::scope;
 use crate::follow::offer::{Offer, follows};
+use crate::follow::offered_documents::content_digest;
 use crate::follow::protocol::{
-    FollowerQuery, SiteInfo, SourceChanges, SourceDocuments, SourceInventory, SourceManifest, TEXTS_MAX,
+    FollowerQuery, FormerAnswers, FormerItems, NOBODY_LEADS, SiteInfo, SiteTerms, SourceChanges, SourceDocuments,
+    SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX,
 };
+use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::{query, query_all};
+use crate::http::request::{client, query, query_all};
 use crate::http::view::{Handout, Item, Purpose, View};
 use crate::node::Node;
 use crate::oci::{content, past};
+use crate::reporters::followers::{FollowerReport, Followers};
 
-/// How long a request waits for changes, and for how long if there are some in other repositories.
+/// The maximum size of a report, and of a question about former images, in bytes.
+const REPORT_MAX: u64 = 32 << 20;
+const QUESTION_MAX: u64 = 2 << 20;
+
+/// The memory for reading such a body, as a multiple of its size.
+const PARSE_MEMORY: usize = 4;
+
+/// How long a request waits for changes, and for how long if something else has been written.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const WAIT_BUSY: Duration = Duration::from_secs(1);
 
@@ -39,7 +56,10 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
         .service(source_changes)
         .service(source_inventory)
         .service(source_manifest)
-        .service(source_documents);
+        .service(source_documents)
+        .service(source_ended)
+        .service(source_former)
+        .service(source_report);
 }
 
 /// Checks what every request says. A node that is cut off must not look up to date, so this needs a quorum.
@@ -47,12 +67,7 @@ async fn offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQue
     let web::Query(asked) = web::Query::<FollowerQuery>::from_query(request.query_string()).map_err(refused)?;
     let scope = scope(&Vec::from_iter(asked.repositories.split(',').map(str::to_owned))).map_err(refused)?;
     let view = View::of(request)?;
-    let offer = Offer {
-        registry: view.followed(&scope)?,
-        upstreams: node.documents.upstreams(),
-        scope,
-        has_accounts: asked.accounts,
-    };
+    let registry = view.followed(&scope)?;
     if asked.accounts && !view.client().may(Permission::FollowAccounts, None) {
         let message =
             format!("{} may not copy the accounts: that needs the permission follow-accounts", view.client().name());
@@ -64,21 +79,80 @@ async fn offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQue
             "its upgrade to 0.14 is not complete: run `flotilla cluster upgrade` there",
         ));
     }
+    let offer = Offer {
+        registry,
+        upstreams: node.documents.upstreams(),
+        scope,
+        has_accounts: asked.accounts,
+        level: asked.level.unwrap_or(level::FOLLOWS).clamp(level::FOLLOWS, node.consensus.level()),
+    };
     let applied = node.consensus.applied_index();
     blocking_http(move || {
         let diverged = |message| HttpError::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message);
         if asked.source.is_some() && asked.source != offer.registry.cluster_id()? {
             return Err(diverged("it is not the same cluster as before, or was restored from a backup"));
         }
-        if let Some(known) = asked.position()
-            && (known.revision > applied
-                || ![0, known.changed_ms].contains(&offer.position(known.revision)?.changed_ms))
-        {
+        if offer.has_history(&asked, applied)? == Some(false) {
             return Err(diverged("its history has changed, so its disks must have been restored from a backup"));
         }
         Ok((offer, asked))
     })
     .await
+}
+
+fn identity(request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Result<FollowerIdentity, HttpError> {
+    let client = client(request)?;
+    let account = client.name().to_string();
+    Ok(FollowerIdentity {
+        cluster: asked.follower,
+        account,
+        groups: client.identity.groups.clone(),
+        scope: offer.scope.clone(),
+    })
+}
+
+/// Notes what a follower says about itself. That is shown to operators, and never changes a role.
+fn hear(node: &Node, request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Result<(), HttpError> {
+    let follower = identity(request, offer, asked)?;
+    let key = Followers::key(&follower);
+    let mut contact = FollowerContact {
+        follower,
+        // Release 0.14 only says up to where it has read.
+        revision: if asked.level.is_some() { asked.reached } else { None },
+        lag_seconds: asked.lag.unwrap_or(0),
+        blocks_revision: asked.documents.unwrap_or(0),
+        reported: asked.reported.unwrap_or(0),
+        is_older: !offer.is_current(),
+    };
+    // Its requests may overtake each other.
+    if let Some(last) = node.upkeep.contacts().follower(&key).filter(|last| last.age < SILENT_AFTER) {
+        contact.blocks_revision = contact.blocks_revision.max(last.contact.blocks_revision);
+        contact.reported = contact.reported.max(last.contact.reported);
+    }
+    node.upkeep.contacts().hear_follower(key, contact);
+    Ok(())
+}
+
+/// Checks a request for a route that release 0.14 does not have.
+async fn current_offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQuery), HttpError> {
+    let (offer, asked) = offer(node, request).await?;
+    if !offer.is_current() {
+        return Err(HttpError::conflict("this needs the upgrade to 0.15 to be complete at both sites"));
+    }
+    Ok((offer, asked))
+}
+
+async fn json_body<T: DeserializeOwned + Send + 'static>(
+    node: &Node,
+    request: &HttpRequest,
+    payload: web::Payload,
+    limit: u64,
+) -> Result<(T, impl Sized + use<T>), HttpError> {
+    let mut memory = node.oci.bodies.share();
+    let body = read_body(request, payload, limit, node.config.body_timeout, &mut memory).await?;
+    let reserved = node.oci.memory_for(body.len() * PARSE_MEMORY).await?;
+    let Object::<T>(value) = blocking_http(move || serde_json::from_slice(&body).map_err(refused)).await?;
+    Ok((value, reserved))
 }
 
 /// For followers: describes this site.
@@ -88,68 +162,93 @@ async fn offer(node: &Node, request: &HttpRequest) -> Result<(Offer, FollowerQue
 #[get("/api/v1/source/site")]
 async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SiteInfo>, HttpError> {
     let (offer, asked) = offer(&node, &request).await?;
+    if asked.lag.is_some() {
+        hear(&node, &request, &offer, &asked)?;
+    }
     let revision = node.consensus.applied_index();
-    blocking_http(move || offer.site(asked.follower, revision).map(web::Json)).await
+    blocking_http(move || offer.site(&asked, revision).map(web::Json)).await
 }
 
-/// For followers: waits up to five seconds for the changes after a position.
+/// For followers: waits up to five seconds for the changes after a position. Without `documents`, it does not wait.
 #[utoipa::path(
-    params(FollowerQuery, ("documents" = Option<u64>, Query, description = "From the last response. Without it, this does not wait")),
+    params(FollowerQuery, ("asked" = Option<u64>, Query, description = "From the last response")),
     responses(
         (status = 200, body = SourceChanges),
-        (status = 409, description = "This site follows the one that asks"),
+        (status = 409, description = "By the rules of release 0.14: this site follows the one that asks"),
         (status = 410, description = "The changes are no longer kept"),
     )
 )]
 #[get("/api/v1/source/changes")]
 async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceChanges>, HttpError> {
-    let ((offer, asked), began) = (offer(&node, &request).await?, Instant::now());
+    let (offer, asked) = offer(&node, &request).await?;
+    let began = Instant::now();
     let first = asked.position().ok_or_else(|| refused("revision is required"))?;
-    let (known, mut after) = (query(&request, "documents").and_then(|text| text.parse().ok()), first);
+    hear(&node, &request, &offer, &asked)?;
+    let last_request = query(&request, "asked").and_then(|text| text.parse().ok());
+    let mut after = first;
     loop {
-        let (offer, applied, now_ms) = (offer.clone(), node.consensus.applied_index(), node.consensus.now_ms());
-        let found = blocking_http(move || {
-            let relation = offer.relation(asked.follower)?;
-            if relation.as_ref().is_some_and(follows) {
-                return Err(HttpError::conflict(
-                    "it follows this site in turn: run `flotilla follow take-over` at one of the two",
-                ));
-            }
-            let (revisions, position) = offer.changes(after, applied)?;
-            let floor = offer.registry.forgotten_until()?;
-            if floor > after.revision {
-                return Err(past::forgotten(after.revision, floor));
-            }
-            if offer.has_lost_cache(after.revision)? {
-                return Err(HttpError::new(
-                    StatusCode::GONE,
-                    Code::Unsupported,
-                    "an upstream was removed: compare everything again",
-                ));
-            }
-            let hands_over = relation.is_some_and(|it| {
-                it.role == FollowRole::HandingOver && it.since <= position.revision && it.scope.includes(&offer.scope)
-            });
-            Ok(SourceChanges { revisions, position, documents: offer.documents_revision()?, now_ms, hands_over })
-        });
-        let found = found.await?;
-        let left = if found.position.changed_ms == first.changed_ms { WAIT_MAX } else { WAIT_BUSY }
-            .saturating_sub(began.elapsed());
-        if !found.revisions.is_empty() || found.hands_over || Some(found.documents) != known || left.is_zero() {
+        let applied = node.consensus.applied_index();
+        let now_ms = node.consensus.now_ms();
+        let (offer, query) = (offer.clone(), asked.clone());
+        let found = blocking_http(move || changes_after(&offer, &query, after, applied, now_ms)).await?;
+        let wait = if found.position.revision == first.revision { WAIT_MAX } else { WAIT_BUSY };
+        let left = wait.saturating_sub(began.elapsed());
+        let has_news = !found.revisions.is_empty()
+            || found.hands_over
+            || Some(found.documents) != asked.documents
+            || found.terms.as_ref().is_some_and(|terms| Some(terms.asked) != last_request || terms.waits_for_you());
+        if has_news || left.is_zero() {
             return Ok(web::Json(found));
         }
         after = found.position;
         tokio::time::sleep(LOOK_EVERY).await;
-        if node
-            .readiness
-            .stopping()
-            .run_until_cancelled(node.consensus.wait_applied(after.revision + 1, left))
-            .await
-            .is_none()
-        {
+        let next = node.consensus.wait_applied(after.revision + 1, left);
+        if node.readiness.stopping().run_until_cancelled(next).await.is_none() {
             return Ok(web::Json(found));
         }
     }
+}
+
+/// The changes up to an applied revision. Blocks.
+fn changes_after(
+    offer: &Offer,
+    asked: &FollowerQuery,
+    after: SourcePosition,
+    applied: u64,
+    now_ms: u64,
+) -> Result<SourceChanges, HttpError> {
+    let records = offer.registry.follows()?;
+    let relation = offer.relation(&records, asked.follower);
+    let mut found = SourceChanges {
+        revisions: Vec::new(),
+        position: after,
+        documents: offer.documents_revision()?,
+        now_ms,
+        hands_over: false,
+        terms: offer.terms(&records, asked, applied)?,
+    };
+    if found.terms.as_ref().is_some_and(SiteTerms::waits_for_you) {
+        return Ok(found);
+    }
+    if relation.is_some_and(follows) {
+        return Err(HttpError::conflict(NOBODY_LEADS));
+    }
+    (found.revisions, found.position) = offer.changes(after, applied)?;
+    let floor = offer.registry.forgotten_until()?;
+    if floor > after.revision {
+        return Err(past::forgotten(after.revision, floor));
+    }
+    if offer.has_lost_cache(after.revision)? {
+        return Err(HttpError::new(
+            StatusCode::GONE,
+            Code::Unsupported,
+            "an upstream was removed: compare everything again",
+        ));
+    }
+    found.hands_over = relation.is_some_and(|it| {
+        it.role == FollowRole::HandingOver && it.since <= found.position.revision && it.scope.includes(&offer.scope)
+    });
+    Ok(found)
 }
 
 /// For followers: lists the manifests and tags as they are now.
@@ -208,15 +307,100 @@ async fn source_documents(
         .take(TEXTS_MAX)
         .map(|name| name.parse())
         .collect::<Result<Vec<DocumentName>, _>>()?;
+    let consensus = node.consensus.clone();
     blocking_http(move || {
-        let mut found = SourceDocuments {
-            digests: if names.is_empty() { offer.documents()? } else { [].into() },
-            texts: [].into(),
-        };
-        for name in names {
-            found.texts.extend(offer.text(&name)?.map(|text| (name, text)));
+        let mut found = if names.is_empty() { listing(&offer)? } else { texts(&offer, names)? };
+        if offer.is_current() {
+            // Afterwards, and with the entry that is being applied, so that the mark is no earlier than the documents.
+            found.known = Some(offer.mark(consensus.applied_index().max(offer.documents_revision()?))?);
         }
-        Ok::<_, HttpError>(web::Json(found))
+        Ok::<_, StorageError>(web::Json(found))
     })
     .await
+}
+
+/// Blocks.
+fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
+    let mut found = SourceDocuments { digests: offer.digests(offer.is_current())?, ..SourceDocuments::default() };
+    if offer.is_current() {
+        found.sources = offer.sources()?;
+        found.origins = offer.origins()?;
+        found.ended = offer.registry.kind_revision("revocations")?;
+    }
+    Ok(found)
+}
+
+/// Blocks.
+fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, StorageError> {
+    let mut found = SourceDocuments::default();
+    for name in names {
+        let Some(text) = offer.text(&name)? else { continue };
+        if offer.is_current() {
+            found.digests.insert(name.clone(), content_digest(&name, &text));
+        }
+        if offer.is_current()
+            && name.kind() == "block"
+            && let Ok(block) = Block::parse(&text)
+        {
+            let mut tags = tags_that_have_left(&offer.registry, &block)?;
+            tags.retain(|tag| offer.scope.covers(tag.repository.as_str()));
+            found.former_tags.insert(name.clone(), tags);
+        }
+        found.texts.insert(name, text);
+    }
+    Ok(found)
+}
+
+/// For followers that copy the accounts: lists the revocations, and the fingerprints of the secrets that have ended.
+#[utoipa::path(
+    params(FollowerQuery, ("after" = Option<String>, Query, description = "The last account of the previous page")),
+    responses((status = 200, body = SourceEnded)),
+)]
+#[get("/api/v1/source/ended")]
+async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceEnded>, HttpError> {
+    let (offer, _) = current_offer(&node, &request).await?;
+    if !offer.has_accounts {
+        return Err(refused("accounts must be true"));
+    }
+    account_changes::adopt(&node.consensus).await.map_err(unavailable)?;
+    let after = query(&request, "after").unwrap_or_default().to_string();
+    let records = account_changes::records_after(&node.consensus, after).await?;
+    Ok(web::Json(SourceEnded { accounts: blocking_http(move || offer.ended(records)).await? }))
+}
+
+/// For followers: says which of their images and documents this site has had. It changes nothing.
+#[utoipa::path(params(FollowerQuery), request_body = FormerItems, responses((status = 200, body = FormerAnswers)))]
+#[post("/api/v1/source/former")]
+async fn source_former(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<web::Json<FormerAnswers>, HttpError> {
+    let (offer, _) = current_offer(&node, &request).await?;
+    let (FormerItems { images, documents }, _memory) = json_body(&node, &request, payload, QUESTION_MAX).await?;
+    blocking_http(move || {
+        let images = images.iter().map(|image| offer.has_had_image(image)).collect::<Result<_, _>>()?;
+        let documents = documents.iter().map(|(name, digest)| offer.has_had_document(name, *digest));
+        Ok::<_, StorageError>(web::Json(FormerAnswers { images, documents: documents.collect::<Result<_, _>>()? }))
+    })
+    .await
+}
+
+/// For followers: reports what runs and what was pulled there. Retention spares these images for up to 30 days.
+#[utoipa::path(
+    params(FollowerQuery),
+    request_body = FollowerReport,
+    responses((status = 204, description = "It is stored"), (status = 409, description = "There are too many followers")),
+)]
+#[put("/api/v1/source/report")]
+async fn source_report(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let (offer, asked) = current_offer(&node, &request).await?;
+    let (report, _memory) = json_body(&node, &request, payload, REPORT_MAX).await?;
+    node.upkeep.followers().receive(identity(&request, &offer, &asked)?, report).await?;
+    hear(&node, &request, &offer, &asked)?;
+    Ok(HttpResponse::NoContent().finish())
 }

@@ -104,7 +104,7 @@ pub(crate) struct Leader {
 pub(crate) enum Verdict {
     /// All voters are reachable and up to date, no copy of a blob is missing, and all nodes accept pushes.
     Healthy,
-    /// The cluster tolerates fewer failures than it should, or a node refuses pushes.
+    /// The cluster tolerates fewer failures than it should, a node refuses pushes, or two sites do not work together.
     Degraded,
     /// There is no majority or no leader, so nothing can be written.
     NoQuorum,
@@ -154,6 +154,18 @@ impl ClusterStatus {
         }
     }
 
+    /// The verdict about this cluster alone. Upgrades and drills must not wait for another site.
+    pub(crate) fn own_verdict(&self) -> Verdict {
+        if self.only_sites_degrade() { Verdict::Healthy } else { self.verdict }
+    }
+
+    fn only_sites_degrade(&self) -> bool {
+        let mut causes = self.problems.iter().filter(|problem| problem.degrades).peekable();
+        self.verdict == Verdict::Degraded
+            && causes.peek().is_some()
+            && causes.all(|problem| problem.is(ProblemKind::FollowStopped))
+    }
+
     /// The verdict, followed by the problems that cause it.
     pub(crate) fn summary(&self) -> String {
         let causes = self.problems.iter().filter(|problem| problem.degrades && !problem.is(ProblemKind::NoQuorum));
@@ -170,6 +182,7 @@ impl ClusterStatus {
                 "No quorum: nodes that have moved serve nothing until they are accepted.".to_owned()
             }
             (Verdict::NoQuorum, _) => "No quorum: images can be pulled, but nothing can be written.".to_owned(),
+            _ if self.only_sites_degrade() => "Degraded: the nodes work, but a second site needs attention.".to_owned(),
             (Verdict::Degraded, _) if !refusing.is_empty() => {
                 format!("Degraded: pushes to {} are refused.", Vec::from_iter(refusing).join(", "))
             }

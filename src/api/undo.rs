@@ -20,7 +20,7 @@ use crate::http::view::{Repository, View};
 use crate::node::Node;
 use crate::timestamp::{now, rfc3339};
 use crate::undo::{self, Incident, UndoReport};
-use crate::upkeep::RETENTION_ACTOR;
+use crate::upkeep::{EVICTION_ACTOR, RETENTION_ACTOR};
 use crate::values::text::bare;
 use crate::values::{duration, patterns};
 
@@ -69,7 +69,7 @@ impl UndoRequest {
         let actor = match bare(&self.by) {
             "" => return Err(refused("by: name an account, such as robot:ci")),
             RETENTION_ACTOR => RETENTION_ACTOR.to_owned(),
-            "eviction" => {
+            EVICTION_ACTOR => {
                 return Err(refused("by: what was evicted is fetched again by the next pull, and needs no undo"));
             }
             name => full_name(name),

@@ -206,6 +206,14 @@ impl Tally {
         listed.take(limit).map(|(digest, size)| (*digest, *size)).collect()
     }
 
+    /// Some of the blobs that no reachable node could provide, with their sizes in bytes.
+    pub(crate) fn lost(&self, limit: usize, except: impl Fn(&Digest) -> bool) -> Vec<(Digest, u64)> {
+        let state = self.state.lock();
+        let listed = state.listed_missing.iter();
+        let lost = listed.filter(|(digest, _)| state.nowhere.contains(&digest.hashed()) && !except(digest));
+        lost.take(limit).map(|(digest, size)| (*digest, *size)).collect()
+    }
+
     /// All missing blobs with their sizes in bytes; `None` if there are more than `limit`, or no node has one of them.
     pub(crate) fn all_missing(&self, limit: usize) -> Option<HashMap<Digest, u64>> {
         let state = self.state.lock();

@@ -75,6 +75,14 @@ pub(super) struct Node {
     #[arg(skip)]
     has_no_defaults: bool,
 
+    /// Whether the cluster secret in its default place belongs to another cluster.
+    #[arg(skip)]
+    is_other_site: bool,
+
+    /// The certificate authority that a `follow` document has for these nodes, in PEM format.
+    #[arg(skip)]
+    declared_ca: Option<String>,
+
     #[arg(skip)]
     learned: Arc<Learned>,
 }
@@ -158,6 +166,12 @@ impl Node {
     /// Another node, to which the same user logs in.
     pub(super) fn at(&self, url: &str) -> Option<Self> {
         Some(Self { urls: vec![url.parse().ok()?], learned: Arc::default(), ..self.clone() })
+    }
+
+    /// Another site. The same user logs in there, but it has a cluster secret and a certificate authority of its own.
+    pub(super) fn other_site(&self, urls: Vec<Url>, ca: Option<String>, secret_file: Option<PathBuf>) -> Self {
+        let user = if secret_file.is_some() { None } else { self.user.clone() };
+        Self { urls, user, secret_file, declared_ca: ca, is_other_site: true, ..Self::default() }
     }
 
     /// The URLs from the command line, or those of the chosen registry, or the default ones.
@@ -274,7 +288,8 @@ impl Node {
     }
 
     fn secret_file(&self) -> Option<&Path> {
-        let default = Some(Path::new(SECRET_FILE)).filter(|file| !self.has_no_defaults && file.exists());
+        let default =
+            Some(Path::new(SECRET_FILE)).filter(|file| !self.has_no_defaults && !self.is_other_site && file.exists());
         self.secret_file.as_deref().or(default)
     }
 
@@ -298,6 +313,9 @@ impl Node {
     ) -> anyhow::Result<Client> {
         let authority = match (&self.node_ca, self.secret_file()) {
             _ if url.scheme() == "http" => Vec::new(),
+            _ if self.declared_ca.is_some() => {
+                Pem::parse(self.declared_ca.as_deref().unwrap_or_default().as_bytes())?.certificates()?
+            }
             (Some(file), _) => pem::certificates(file)?,
             (None, Some(file)) => Pem::parse(secret::read(file)?.authority.as_bytes())?.certificates()?,
             (None, None) => match self.remembered(url).and_then(|registry| registry.ca.as_ref()) {

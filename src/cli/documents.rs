@@ -277,7 +277,9 @@ pub(super) fn tell_warnings(ChangedDocument { document, warnings, .. }: &Changed
 ///
 /// # Errors
 /// A node has not confirmed a block.
-pub(super) fn tell_changes(DocumentChanges { changes, unconfirmed }: &DocumentChanges) -> anyhow::Result<()> {
+pub(super) fn tell_changes(
+    DocumentChanges { changes, unconfirmed, unconfirmed_followers }: &DocumentChanges,
+) -> anyhow::Result<()> {
     for change @ ChangedDocument { document, revision, result, .. } in changes {
         tell_warnings(change);
         let result = match result {
@@ -288,6 +290,13 @@ pub(super) fn tell_changes(DocumentChanges { changes, unconfirmed }: &DocumentCh
             DocumentResult::Skipped => "skipped",
         };
         say(format_args!("{document} {result} (revision {revision})"));
+    }
+    for follower in unconfirmed_followers {
+        complain(format_args!(
+            "warning: not confirmed by the follower {}, which last asked at {}. It acts as before until it catches up",
+            follower.name(),
+            follower.last_contact
+        ));
     }
     ensure!(
         unconfirmed.is_empty(),

@@ -118,6 +118,9 @@ impl Delete {
                 "Deleted {name}. Until {} UTC, `flotilla repository restore {name}` brings it back.",
                 minute(time)
             ),
+            None if done.only_history => {
+                format!("Erased what the other site has deleted from {name}. The images that it still has stay.")
+            }
             None => format!("Deleted {name}. It cannot be restored."),
         };
         self.query.print(Method::DELETE, &path, text).await.map(drop)

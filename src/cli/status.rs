@@ -23,10 +23,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The column `blob files` does not include blobs of up to 12 KiB, which every node stores in the replicated state.
 ///
 /// Exit status: 0 if the cluster is healthy, 1 if it is degraded or has no quorum, 2 if no node answers or the login
-/// fails. Only refused writes and lost redundancy degrade it; other problems are printed as warnings.
+/// fails. Refused writes, lost redundancy, a follower that has stopped, and two sites of which both or neither lead
+/// degrade it; other problems are printed as warnings.
 #[derive(Debug, clap::Args)]
 pub(super) struct Status {
-    /// Wait up to this long for the cluster to become healthy, and for new nodes to get their votes, such as 10m
+    /// Wait up to this long for the cluster to become healthy, and for new nodes to get their votes, such as 10m. Other sites
+    /// do not count then
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
 
@@ -63,7 +65,8 @@ impl Status {
             complain("fewer nodes vote than --voters asks for: run `flotilla status` with the URL of each missing one");
             return Ok(ExitCode::FAILURE);
         }
-        Ok(if status.verdict == Verdict::Healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        let verdict = if self.wait.is_some() { status.own_verdict() } else { status.verdict };
+        Ok(if verdict == Verdict::Healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     fn has_voters(&self, status: &ClusterStatus) -> bool {
@@ -73,7 +76,8 @@ impl Status {
     /// The first healthy status, or the last answer when the time is up. Nodes may be restarting in the meantime.
     async fn ask(&self) -> anyhow::Result<ClusterStatus> {
         let began = Instant::now();
-        let path = if self.tasks || self.wait.is_some() { "/api/v1/cluster?tasks=true" } else { "/api/v1/cluster" };
+        let path =
+            if self.tasks || self.wait.is_some() { "/api/v1/cluster?tasks=true&sites=true" } else { "/api/v1/cluster" };
         loop {
             let mut status = self.query.node.page::<ClusterStatus>(path).await.map(|(status, _)| status);
             if let Ok(status) = &mut status
@@ -83,7 +87,7 @@ impl Status {
             }
             let is_final = match &status {
                 Ok(status) => {
-                    status.verdict == Verdict::Healthy && !awaits_vote(&status.nodes) && self.has_voters(status)
+                    status.own_verdict() == Verdict::Healthy && !awaits_vote(&status.nodes) && self.has_voters(status)
                 }
                 Err(failure) => matches!(failure, Failure::Final(_)),
             };

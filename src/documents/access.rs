@@ -26,6 +26,19 @@ const LIST_MAX: usize = 100;
 /// Clients that did not log in.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 
+/// The group whose members may do everything.
+pub(crate) const ADMINS: &str = "admins";
+
+/// Everything that access rules can call a client with this full name and these groups.
+pub(crate) fn subjects(name: &str, groups: &[String]) -> Vec<String> {
+    let mut subjects = vec![ANONYMOUS.to_owned(), name.to_owned()];
+    subjects.extend(groups.iter().map(|group| format!("group:{group}")));
+    if let Some((namespace, _)) = name.strip_prefix("serviceaccount:").and_then(|name| name.split_once('/')) {
+        subjects.push(format!("serviceaccount:{namespace}/*"));
+    }
+    subjects
+}
+
 /// What a client may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, clap::ValueEnum)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]

@@ -220,7 +220,7 @@ pub(crate) fn secrets_in(name: &DocumentName, text: &str) -> Option<Vec<AccountS
 }
 
 /// The fingerprints of the hash of an account's password or token. Backups have them, so their form is permanent.
-pub(super) fn account_secret(name: &str, hash: &[u8]) -> AccountSecret {
+pub(crate) fn account_secret(name: &str, hash: &[u8]) -> AccountSecret {
     let fingerprint = |name: &str| {
         let digest = Sha256::new().chain_update(name).chain_update([0]).chain_update(hash).finalize();
         Fingerprint(std::array::from_fn(|at| digest[at]))

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use flotilla_raft::command::{AccountsChange, DocumentBatch};
-use flotilla_raft::secrets::{EndedRecord, EndedRecords, HeldSecrets, SecretTerms, affects_secrets};
+use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms, affects_secrets};
 use flotilla_raft::{Command, Consensus, DocumentChange, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
@@ -34,11 +34,22 @@ pub(crate) async fn command(
     if !has_accounts || consensus.level() < level::ENDED_SECRETS {
         return Ok(super::plain_command(documents));
     }
+    Ok(Command::ChangeAccounts(Box::new(change(consensus, documents, terms).await?)))
+}
+
+/// The content of that command from [`level::ENDED_SECRETS`] on.
+///
+/// # Errors
+/// There is no quorum, or the data is damaged.
+pub(crate) async fn change(
+    consensus: &Consensus,
+    documents: DocumentBatch,
+    terms: SecretTerms,
+) -> anyhow::Result<AccountsChange> {
     adopt(consensus).await?;
     let registry = consensus.registry().clone();
     let change = AccountsChange { terms, now_ms: consensus.now_ms(), ..AccountsChange::default() };
-    let change = blocking(move || describe(&registry, documents, change)).await??;
-    Ok(Command::ChangeAccounts(Box::new(change)))
+    blocking(move || describe(&registry, documents, change)).await?
 }
 
 /// The command that ends the personal tokens and sessions of a user, who is named `NAME` or `ISSUER/NAME`. It also adds a
@@ -62,13 +73,17 @@ pub(crate) async fn revocation(consensus: &Consensus, user: &str) -> anyhow::Res
     })))
 }
 
-/// The command that adds records from a backup. Needs [`level::ENDED_SECRETS`].
+/// The command that adds records from a backup, and ends the `disabled` secrets although accounts have them. Needs [`level::ENDED_SECRETS`].
 ///
 /// # Errors
 /// There is no quorum, or the data is damaged.
-pub(crate) async fn addition(consensus: &Consensus, ended: EndedRecords) -> anyhow::Result<Command> {
+pub(crate) async fn addition(
+    consensus: &Consensus,
+    ended: EndedRecords,
+    disabled: Vec<Fingerprint>,
+) -> anyhow::Result<Command> {
     adopt(consensus).await?;
-    Ok(Command::ChangeAccounts(Box::new(AccountsChange { ended, ..AccountsChange::default() })))
+    Ok(Command::ChangeAccounts(Box::new(AccountsChange { ended, disabled, ..AccountsChange::default() })))
 }
 
 /// The next part of the records, after an account; empty at the end.
@@ -122,7 +137,10 @@ fn weight(fingerprints: usize) -> usize {
 }
 
 /// Fills the rows about secrets from the documents and their history, if this is the first change since the upgrade.
-async fn adopt(consensus: &Consensus) -> anyhow::Result<()> {
+///
+/// # Errors
+/// There is no quorum, or the data is damaged.
+pub(crate) async fn adopt(consensus: &Consensus) -> anyhow::Result<()> {
     let _turn = ADOPTING.lock().await;
     if consensus.registry().has_adopted_accounts()? {
         return Ok(());

@@ -106,10 +106,18 @@ impl Block {
     /// Whether it stops everything that another block stops.
     pub(super) fn includes(&self, other: &Self) -> bool {
         let has = |tag: &FormerTag| self.former_tags.as_ref().is_some_and(|tags| tags.contains(tag));
-        self.image == other.image
-            && (self.stops_any_digest() || !other.stops_any_digest())
+        self.image == other.image && self.stops_all_of(other) && other.former_tags.iter().flatten().all(has)
+    }
+
+    /// Whether it stops all manifests and tags that another version of it stops, apart from the former tags.
+    pub(crate) fn stops_all_of(&self, other: &Self) -> bool {
+        (self.stops_any_digest() || !other.stops_any_digest())
             && other.digests.iter().all(|digest| self.digests.contains(digest))
-            && other.former_tags.iter().flatten().all(has)
+    }
+
+    /// The same block without its former tags.
+    pub(crate) fn without_former_tags(self) -> Self {
+        Self { former_tags: None, ..self }
     }
 
     /// Whether it stops its tag whatever that names.

@@ -1,7 +1,7 @@
 //! The documents `hook/NAME`: which events are posted where, and in which format.
 
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{RepositoryName, Tag, level};
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,8 @@ pub(super) struct WrittenHook {
     #[serde(default)]
     #[cfg_attr(test, schema(default = bool::default))]
     cache: bool,
+    /// Also send events about the changes that this site copies from another one, with the ids that they have there; default: true.
+    copies: Option<bool>,
     /// The host and port of this registry in the names of images; default: the first of `registry_names` in the settings.
     registry: Option<String>,
 }
@@ -108,6 +110,8 @@ pub(crate) struct Hook {
     pub(crate) includes_cache: bool,
     pub(crate) registry: Option<String>,
     includes_signatures: bool,
+    /// `None` if the document does not say.
+    includes_copies: Option<bool>,
     /// Empty for all, as `tags` is.
     repositories: Vec<GlobMatcher>,
     tags: Vec<GlobMatcher>,
@@ -128,6 +132,16 @@ impl Hook {
         any(&self.repositories, repository.as_str())
             && any(&self.tags, tag.as_str())
             && (self.includes_signatures || tag.companion_of().is_none())
+    }
+
+    /// Whether it wants the changes that this site copies from another one.
+    pub(crate) fn includes_copies(&self) -> bool {
+        self.includes_copies.unwrap_or(true)
+    }
+
+    /// The lowest level of the state at which all nodes understand it.
+    pub(super) fn level(&self) -> u32 {
+        if self.includes_copies.is_some() { level::SITES } else { level::HOOKS }
     }
 
     /// The patterns for repositories, each after its place.
@@ -174,6 +188,7 @@ impl WrittenHook {
             format: self.format,
             includes_cache: self.cache,
             includes_signatures: self.signatures,
+            includes_copies: self.copies,
             registry: self.registry,
         })
     }

@@ -32,6 +32,7 @@ pub(crate) mod issuer;
 #[cfg(test)]
 mod mistake_tests;
 pub(crate) mod policy;
+pub(crate) mod readable;
 pub(crate) mod references;
 pub(crate) mod removals;
 pub(crate) mod retention;
@@ -247,7 +248,7 @@ impl Document {
             }
             Kind::Hook => {
                 let hook = Hook::parse(padded).map_err(|invalid| at("hook", &invalid))?;
-                (level, references.repositories) = (level::HOOKS, hook.patterns());
+                (level, references.repositories) = (hook.level(), hook.patterns());
                 (format!("hook/{}", hook.name), None)
             }
             Kind::Cluster => {

@@ -129,7 +129,7 @@ impl Revocations {
                 return Ok(true);
             }
             for fingerprint in record.fingerprints {
-                if !registry.has_ended(fingerprint)? && registry.holders(fingerprint, 1)?.is_empty() {
+                if !registry.is_recorded(fingerprint)? && registry.holders(fingerprint, 1)?.is_empty() {
                     return Ok(true);
                 }
             }

@@ -136,7 +136,7 @@ impl SecretIndex for SecretHistory {
         Ok(self.holders.get(&fingerprint).into_iter().flatten().take(limit).cloned().collect())
     }
 
-    fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
+    fn is_recorded(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
         Ok(self.ended.contains(&fingerprint))
     }
 }

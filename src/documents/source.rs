@@ -19,6 +19,9 @@ const NAME_MAX: usize = 500;
 /// The beginning of the comment that names a source.
 const MARK: &str = "# flotilla: the source of ";
 
+/// What follows the name of a source in a copy. A source of this site with the same name may have other documents.
+const ELSEWHERE: &str = " at another site";
+
 /// A place where documents are declared.
 #[derive(Debug, Clone)]
 pub(crate) struct DocumentSource(String);
@@ -66,16 +69,26 @@ impl DocumentSource {
         is_valid.then(|| Self(name.to_owned())).ok_or_else(|| format!("a source is one line of 1 to {NAME_MAX} bytes"))
     }
 
-    /// Compares the declared documents with those in force. Blocks.
+    /// Compares the declared documents with those in force. `is_copy` says which are being copied from another site. Blocks.
     ///
     /// # Errors
     /// A document cannot come from a source.
-    pub(crate) fn plan(&self, registry: &Registry, declared: Vec<Document>) -> Result<SyncPlan, SyncError> {
+    pub(crate) fn plan(
+        &self,
+        registry: &Registry,
+        declared: Vec<Document>,
+        is_copy: impl Fn(&DocumentName) -> bool,
+    ) -> Result<SyncPlan, SyncError> {
         let mut plan = SyncPlan::default();
         let names = BTreeSet::from_iter(declared.iter().map(|document| &document.name));
         for name in registry.document_names()?.into_iter().filter(|name| !names.contains(name) && has_source(name)) {
-            if source_of(registry, &name)?.as_ref() == Some(&self.0) {
-                plan.deleted.push(name);
+            match source_of(registry, &name)? {
+                Some(source) if source == self.0 => plan.deleted.push(name),
+                Some(source) if source.strip_suffix(ELSEWHERE) == Some(&self.0) && !is_copy(&name) => {
+                    let reason = format!("it stays, because it came from {source}: declare it here, or delete it");
+                    plan.warnings.push(SyncWarning { document: name, reason });
+                }
+                _ => {}
             }
         }
         for mut document in declared {
@@ -85,7 +98,7 @@ impl DocumentSource {
                 warn(reason.to_owned());
                 continue;
             }
-            if let Some(other) = source_of(registry, &name)?.filter(|other| *other != self.0) {
+            if let Some(other) = source_of(registry, &name)?.filter(|other| original(other) != self.0) {
                 warn(format!("it came from the source {other} before: declare it in only one of them"));
             }
             if has_source(&name) {
@@ -126,8 +139,31 @@ fn comment(name: &DocumentName) -> String {
 }
 
 fn source_of(registry: &Registry, name: &DocumentName) -> Result<Option<String>, StorageError> {
-    let (text, comment) = (text_in_force(registry, name)?.unwrap_or_default(), comment(name));
-    Ok(text.lines().find_map(|line| line.strip_prefix(&comment)).map(str::to_owned))
+    Ok(source_in(name, &text_in_force(registry, name)?.unwrap_or_default()))
+}
+
+/// The name that a source has at its own site.
+fn original(source: &str) -> &str {
+    source.strip_suffix(ELSEWHERE).unwrap_or(source)
+}
+
+/// The source of a document, at whichever site that is.
+pub(crate) fn original_source_in(name: &DocumentName, text: &str) -> Option<String> {
+    source_in(name, text).map(|source| original(&source).to_owned())
+}
+
+/// The text of a document for another site. A run from Git there only prunes it once it has declared it.
+pub(crate) fn for_another_site(name: &DocumentName, text: String) -> String {
+    let Some(source) = original_source_in(name, &text) else { return text };
+    let bare = without_source(&text);
+    let marked = format!("{bare}{}{source}{ELSEWHERE}\n", comment(name));
+    if marked.len() <= DOCUMENT_MAX { marked } else { bare }
+}
+
+/// The source that the text of a document names.
+pub(crate) fn source_in(name: &DocumentName, text: &str) -> Option<String> {
+    let comment = comment(name);
+    text.lines().find_map(|line| line.strip_prefix(&comment)).map(str::to_owned)
 }
 
 /// The current text of a document; `None` if it does not exist.

@@ -56,7 +56,7 @@ impl Message {
         let event = match change.what {
             Changed::TagPut | Changed::TagRenew => "tag.put",
             Changed::TagDelete => "tag.delete",
-            Changed::ManifestPut => "manifest.put",
+            Changed::ManifestPut | Changed::LateBlob => "manifest.put",
             Changed::ManifestDelete => "manifest.delete",
         };
         let data = EventData {
@@ -94,6 +94,7 @@ mod tests {
             previous: None,
             actor: "eve\nid: 9".into(),
             time_ms: 1000,
+            notes: Default::default(),
         };
         let message = Message::new(Place { revision: 7, number: 2 }, change);
         let text = String::from_utf8(message.content.text.to_vec()).unwrap();

@@ -177,6 +177,7 @@ mod tests {
 
     fn publish(subscribers: &Subscribers, revision: u64, repository: &str) {
         let change = Change {
+            notes: Default::default(),
             what: Changed::TagPut,
             repository: repository.parse().unwrap(),
             tag: Some("v1".parse().unwrap()),

@@ -15,11 +15,14 @@ pub(crate) enum FollowError {
     /// It tries again. This site has no quorum, or could not confirm a change.
     #[error(transparent)]
     Unconfirmed(#[from] ProposeError),
-    /// It tries again, but somebody has to grant a permission first.
+    /// It tries again. Apply has refused a change.
+    #[error("this site refuses the next change: {}", HttpError::from(.0.clone()).message())]
+    Refused(Refusal),
+    /// It tries again, but somebody has to grant a permission or change a role first.
     #[error("{0}")]
     Denied(String),
-    /// It waits for the change that has deleted this.
-    #[error("the source no longer has {0}")]
+    /// It tries again, until it reads the change that has deleted this.
+    #[error("{0}")]
     Gone(String),
     /// It compares everything again.
     #[error("the source has forgotten changes that are missing here")]
@@ -32,13 +35,23 @@ pub(crate) enum FollowError {
     Outdated(String),
 }
 
+impl FollowError {
+    /// Whether the same work may succeed later.
+    pub(super) fn is_temporary(&self) -> bool {
+        !matches!(self, Self::Gap | Self::Undecidable(_) | Self::Outdated(_))
+    }
+
+    /// The text that operators see.
+    pub(super) fn shown(&self) -> String {
+        format!("{:.600}", self.to_string())
+    }
+}
+
 impl From<Refusal> for FollowError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::FollowConflict(reason) => Self::Outdated(reason),
-            other => {
-                Self::Temporary(format!("this site refuses the next change: {}", HttpError::from(other).message()))
-            }
+            other => Self::Refused(other),
         }
     }
 }
@@ -67,6 +80,7 @@ impl From<FollowError> for HttpError {
         match error {
             // The change may still take effect, so this must not look like a refusal.
             FollowError::Unconfirmed(error) => error.into(),
+            FollowError::Refused(refusal) => refusal.into(),
             other => Self::conflict(other.to_string()),
         }
     }

@@ -1,23 +1,27 @@
 //! Copies images from the source: blobs first, then the manifests that name them.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_raft::command::{FollowAction, FollowCommand, INLINE_BODY_MAX};
-use flotilla_raft::{Answer, Body, Command, RepositoryName};
-use flotilla_storage::Digest;
+use flotilla_raft::command::{FollowAction, INLINE_BODY_MAX};
+use flotilla_raft::{Answer, Body, Command, CopyOrigin, RepositoryName};
+use flotilla_storage::{Digest, StorageError};
 use futures::future::BoxFuture;
 use futures::{TryStreamExt as _, stream};
 use reqwest::StatusCode;
 use tokio::sync::OwnedMutexGuard;
 use uuid::Uuid;
 
+use super::backlog::FollowerTask;
 use super::error::FollowError;
-use super::follower::{Duty, Follower, PARALLEL, PartialBlob};
+use super::follower::{Follower, PARALLEL, PartialBlob};
 use super::link::{interrupted, whole};
-use super::protocol::SourceManifest;
+use super::protocol::{EntryKey, SourceEntry, SourceManifest};
 use crate::blobs::{ReplicaSource, Replication, StagingWriter};
 use crate::blocking::blocking;
 use crate::oci::manifests;
@@ -25,17 +29,67 @@ use crate::oci::manifests;
 /// How deeply indexes may be nested.
 const DEPTH_MAX: usize = 64;
 
+/// In how many steps of the backlog the change is looked for that has added a part of an index.
+const ORIGIN_WITHIN: usize = 300;
+
+/// How often the blobs of an image that is on its way are checked for their age.
+const TOUCH_EVERY: Duration = Duration::from_secs(1);
+
+/// A manifest, or a late blob, that has to be here.
+#[derive(Clone)]
+pub(super) struct Wanted {
+    pub(super) repository: RepositoryName,
+    pub(super) digest: Digest,
+    /// The size of a late blob in bytes; `None` for a manifest.
+    blob_bytes: Option<u64>,
+    origin: CopyOrigin,
+    /// Whether to ask for the blobs of a manifest that is here without them.
+    completes: bool,
+}
+
+impl Wanted {
+    /// What an entry needs. `unknown` is its origin if it has none.
+    pub(super) fn of(entry: &SourceEntry, unknown: CopyOrigin, completes: bool) -> Self {
+        Self {
+            repository: entry.repository.clone(),
+            digest: entry.digest,
+            blob_bytes: if entry.is_blob { Some(entry.bytes) } else { None },
+            origin: entry.origin().unwrap_or(unknown),
+            completes,
+        }
+    }
+
+    /// Is content with a manifest that is here, even if it lacks blobs.
+    pub(super) fn even_if_partial(self) -> Self {
+        Self { completes: false, ..self }
+    }
+
+    pub(super) fn key(&self) -> EntryKey {
+        (self.repository.clone(), None, Some(self.digest))
+    }
+}
+
 impl Follower {
-    /// Makes sure that these manifests are here, each with everything below it.
-    pub(super) async fn fetch_all(&self, manifests: Vec<(RepositoryName, Digest)>) -> Result<(), FollowError> {
-        stream::iter(manifests.into_iter().map(Ok))
-            .try_for_each_concurrent(PARALLEL, |(repository, digest)| async move {
-                self.fetch_manifest(&repository, digest, 0).await.map_err(|error| match error {
-                    FollowError::Gone(_) => FollowError::Gone(format!("{repository}@{digest}")),
-                    other => other,
-                })
-            })
-            .await
+    /// Makes sure that these things are here, each with everything below it.
+    pub(super) async fn fetch_all(&self, wanted: Vec<Wanted>) -> Result<(), FollowError> {
+        let fetch = |wanted: Wanted| async move {
+            let Wanted { repository, digest, .. } = &wanted;
+            let result = match wanted.blob_bytes {
+                Some(size) => self.fetch_blob(repository, *digest, size).await,
+                None => self.fetch_manifest(&wanted, 0).await,
+            };
+            match result {
+                Err(FollowError::Gone(_)) if wanted.blob_bytes.is_some() => Ok(()),
+                Err(FollowError::Gone(_)) => {
+                    Err(FollowError::Gone(format!("the source no longer has {repository}@{digest}")))
+                }
+                Err(error @ (FollowError::Temporary(_) | FollowError::Refused(_))) => {
+                    Err(FollowError::Temporary(format!("cannot copy {repository}@{digest}: {error}")))
+                }
+                other => other,
+            }
+        };
+        stream::iter(wanted.into_iter().map(Ok)).try_for_each_concurrent(PARALLEL, fetch).await
     }
 
     /// Waits until nothing else fetches a digest, even for another repository.
@@ -50,55 +104,106 @@ impl Follower {
         lock.lock_owned().await
     }
 
-    fn fetch_manifest<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        digest: Digest,
-        depth: usize,
-    ) -> BoxFuture<'a, Result<(), FollowError>> {
+    fn fetch_manifest<'a>(&'a self, wanted: &'a Wanted, depth: usize) -> BoxFuture<'a, Result<(), FollowError>> {
         Box::pin(async move {
-            let _turn = self.lock(digest).await;
-            if !self.here.has(repository)? {
-                let reason =
-                    format!("{repository} is a cache here: give that upstream another path, or narrow `repositories`");
-                return Err(FollowError::Temporary(reason));
-            }
-            if self.here.registry.manifest(repository, &digest)?.is_some() {
+            let Wanted { repository, digest, .. } = wanted;
+            let _turn = self.lock(*digest).await;
+            let registry = &self.here.registry;
+            // What a cache has left behind may lack platforms and layers.
+            let is_here =
+                registry.manifest(repository, digest)?.is_some() && !registry.is_fetched(repository, digest)?;
+            if is_here && !(wanted.completes && self.lacks_blobs(wanted).await?) {
                 return Ok(());
             }
-            let wanted = [("repository", repository.to_string()), ("digest", digest.to_string())];
+            let query = [("repository", repository.to_string()), ("digest", digest.to_string())];
             let SourceManifest { media_type, content, time_ms, blobs, children, is_partial } =
-                self.link.ask("manifest", None, &wanted).await?;
-            for child in children.into_iter().filter(|_| depth < DEPTH_MAX) {
-                self.fetch_manifest(repository, child, depth + 1).await?;
+                match self.link.ask("manifest", None, &query).await {
+                    Err(FollowError::Gone(_)) if registry.manifest(repository, digest)?.is_some() => return Ok(()),
+                    answer => answer?,
+                };
+            if depth < DEPTH_MAX {
+                for child in children {
+                    self.fetch_manifest(&self.part_of(wanted, child), depth + 1).await?;
+                }
             }
-            stream::iter(blobs.into_iter().map(Ok))
-                .try_for_each_concurrent(PARALLEL, |(blob, size)| self.fetch_blob(repository, blob, size))
-                .await?;
+            let fetches = stream::iter(blobs.clone().into_iter().map(Ok))
+                .try_for_each_concurrent(PARALLEL, |(blob, size)| self.fetch_blob(repository, blob, size));
+            tokio::select! {
+                result = fetches => result?,
+                error = self.keep_touching(repository, &blobs) => return error.map(|never| match never {}),
+            }
+            if is_here {
+                return Ok(());
+            }
             let bytes = STANDARD.decode(content).context("the source has sent a damaged manifest")?;
             let command = |put| {
-                let action = FollowAction::Store { put, time_ms, is_partial };
-                Command::Follow(Box::new(FollowCommand {
-                    name: self.record.name.clone(),
-                    since: self.record.since,
-                    action,
-                }))
+                let action = FollowAction::StoreCopy { put, time_ms, is_partial, origin: wanted.origin.clone() };
+                self.site.command(&self.record.name, self.record.since, action)
             };
-            let answer =
-                manifests::store_with(&self.site.oci, repository, digest, media_type, bytes.into(), command).await?;
-            self.site.applied(answer).await.map(drop)
+            let answer = manifests::store_with(&self.site.oci, repository, *digest, media_type, bytes.into(), command);
+            self.site.applied(answer.await?).await.map(drop)
         })
+    }
+
+    async fn lacks_blobs(&self, wanted: &Wanted) -> Result<bool, StorageError> {
+        let here = self.here.clone();
+        let Wanted { repository, digest, .. } = wanted.clone();
+        blocking(move || here.lacks_blobs(&repository, &digest)).await?
+    }
+
+    /// A manifest that an index lists. It may have been pushed a little earlier, by somebody else.
+    fn part_of(&self, index: &Wanted, digest: Digest) -> Wanted {
+        let backlog = self.backlog.lock();
+        let mut entries = backlog.steps.iter().take(ORIGIN_WITHIN).flat_map(|step| &step.entries);
+        let pushed = entries.find(|it| it.digest == digest && it.repository == index.repository && !it.is_deleted);
+        let origin = pushed.and_then(SourceEntry::origin).unwrap_or_else(|| index.origin.clone());
+        Wanted { digest, origin, ..index.clone() }
+    }
+
+    /// Keeps the blobs that have arrived from being collected. On a slow link, the others may take longer than any push.
+    async fn keep_touching(
+        &self,
+        repository: &RepositoryName,
+        blobs: &BTreeMap<Digest, u64>,
+    ) -> Result<Infallible, FollowError> {
+        let consensus = &self.site.consensus;
+        loop {
+            let due_ms = consensus.now_ms().saturating_sub(consensus.rules().garbage_grace_ms() / 2);
+            let registry = self.here.registry.clone();
+            let name = repository.clone();
+            let digests = Vec::from_iter(blobs.keys().copied());
+            let old = blocking(move || {
+                let mut old = Vec::new();
+                for digest in digests {
+                    if registry
+                        .link(&name, &digest)?
+                        .is_some_and(|link| link.uses == 0 && link.unused_since_ms < due_ms)
+                    {
+                        old.push(digest);
+                    }
+                }
+                Ok::<_, StorageError>(old)
+            });
+            for digest in old.await?? {
+                consensus
+                    .propose(Uuid::new_v4(), Command::TouchBlob { repository: repository.clone(), digest })
+                    .await?;
+            }
+            tokio::time::sleep(TOUCH_EVERY).await;
+        }
     }
 
     async fn fetch_blob(&self, repository: &RepositoryName, digest: Digest, size: u64) -> Result<(), FollowError> {
         let mut partial = self.lock(digest).await;
-        let (consensus, registry) = (&self.site.consensus, &self.here.registry);
+        let registry = &self.here.registry;
         if registry.link(repository, &digest)?.is_some() {
             return Ok(());
         }
-        // Before the transfer, or each attempt would repeat it.
-        if let Some(refusal) = registry.over_quota(&consensus.rules(), repository, &digest, size)?
-            && !registry.has_room_for_signature(&consensus.rules(), repository, size)?
+        // Below level 8, quotas apply. This is checked before the transfer, or each attempt would repeat it.
+        let rules = self.site.consensus.rules();
+        if !self.record.knows_caches()
+            && let Some(refusal) = registry.over_quota(&rules, repository, &digest, size)?
+            && !registry.has_room_for_signature(&rules, repository, size)?
         {
             return Err(refusal.into());
         }
@@ -150,7 +255,8 @@ impl Follower {
         size: u64,
         partial: &mut PartialBlob,
     ) -> Result<Replication, FollowError> {
-        let (blobs, disk) = (&self.site.blobs, self.site.blobs.disk().clone());
+        let blobs = &self.site.blobs;
+        let disk = blobs.disk().clone();
         let pin = || Replication::new(blobs, digest, size, ReplicaSource::File, blobs.redundancy(repository));
         let mut replication = pin();
         if blocking(move || disk.size(&digest)).await?? != Some(size) || blobs.disk().is_unreadable(&digest) {
@@ -199,7 +305,7 @@ impl Follower {
             *written = 0;
             writer.truncate(0).await?;
         }
-        self.show(Duty::Applying, None);
+        self.show(FollowerTask::Applying, None);
         while *written <= size
             && let Some(piece) = response.chunk().await.map_err(interrupted)?
         {

@@ -5,16 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::follow::FollowRecord;
+use flotilla_raft::follow::{FollowRecord, SourcePosition};
+use flotilla_raft::{ChangeNotes, CopyOrigin, Provenance, RepositoryName};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use super::Follows;
-use super::backlog::Backlog;
+use super::backlog::{Backlog, FollowerTask, ShownError};
+use super::documents::{DocumentCopier, Selection};
 use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
+use super::protocol::{NOBODY_LEADS, SiteTerms, SourceChanges};
 use crate::blobs::StagingWriter;
 use crate::upkeep::Rate;
 
@@ -42,53 +45,101 @@ pub(super) struct Follower {
     pub(super) backlog: Mutex<Backlog>,
     /// Wakes the task that applies the backlog.
     pub(super) queued: Notify,
+    /// Copies the documents, and knows which of them: accounts only once a comparison has been accepted.
+    pub(super) documents: tokio::sync::Mutex<(DocumentCopier, Selection)>,
     pub(super) transfers: Transfers,
     pub(super) streams: Semaphore,
     pub(super) rate: Option<Rate>,
 }
 
-/// The two tasks whose failures operators see.
-#[derive(Clone, Copy)]
-pub(super) enum Duty {
-    Reading,
-    Applying,
-}
-
 impl Follower {
-    pub(super) fn new(site: Follows, record: FollowRecord, link: SiteLink, transfers: Transfers) -> Self {
-        let (here, rate) = (site.offer(&link.follow), link.follow.rate.map(Rate::new));
+    pub(super) fn new(site: Follows, record: FollowRecord, mut link: SiteLink, transfers: Transfers) -> Self {
+        link.expect(&record);
+        let selection = if record.is_exact { Selection::Everything } else { Selection::Restrictions };
         Self {
+            here: site.offer(&link.follow),
+            rate: link.follow.rate.map(Rate::new),
             site,
             record,
             link,
-            here,
             backlog: Mutex::default(),
             queued: Notify::new(),
+            documents: tokio::sync::Mutex::new((DocumentCopier::default(), selection)),
             transfers,
             streams: Semaphore::new(PARALLEL),
-            rate,
         }
     }
 
     /// Proposes an action, and returns its revision.
     pub(super) async fn act(&self, action: FollowAction) -> Result<u64, FollowError> {
-        self.site.act(&self.record.name, self.record.since, action).await
+        self.site.act(&self.record, action).await
+    }
+
+    /// The origin of a change that the source has said nothing about.
+    pub(super) fn unknown_origin(&self, is_comparing: bool) -> CopyOrigin {
+        let is_first = is_comparing && (self.record.position.is_none() || !self.record.may_delete);
+        let provenance = if is_first { Provenance::FirstComparison } else { Provenance::Compared };
+        CopyOrigin { actor: None, notes: ChangeNotes { provenance, deletion: None } }
+    }
+
+    /// Tells operators that the source has images in a repository that is a cache here.
+    pub(super) async fn leave_out(&self, repository: &RepositoryName) -> Result<(), FollowError> {
+        if !self.record.knows_caches() {
+            return Err(FollowError::Temporary(format!(
+                "{repository} is a cache here: give that upstream another path, or narrow `repositories`"
+            )));
+        }
+        if self.site.reread(&self.record)?.standing.left_out.is_none() {
+            self.act(FollowAction::LeaveOut(repository.clone())).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the next changes, and waits for some if it `may_wait`. The documents are at least as new by then.
+    pub(super) async fn read(&self, position: SourcePosition, may_wait: bool) -> Result<SourceChanges, FollowError> {
+        self.link.tell_status(&self.site.status(&self.site.reread(&self.record)?)?);
+        let mut changes = self.link.changes(position, may_wait).await?;
+        let caches = self.here.caches()?;
+        let mut left_out = None;
+        for entry in changes.revisions.iter().flat_map(|revision| &revision.entries) {
+            if !self.here.scope.covers(entry.repository.as_str()) {
+                return Err(FollowError::Temporary("the source has sent changes of other repositories".to_owned()));
+            }
+            if !entry.is_deleted && caches.covers(entry.repository.as_str()) {
+                left_out = Some(entry.repository.clone());
+            }
+        }
+        let is_circle = changes.terms.as_ref().is_some_and(SiteTerms::waits_for_you);
+        {
+            let (copier, selection) = &mut *self.documents.lock().await;
+            let selection = if is_circle { Selection::Restrictions } else { *selection };
+            copier.take(&self.site, &self.record, &self.link, changes.documents, selection).await?;
+        }
+        if is_circle {
+            return Err(FollowError::Denied(NOBODY_LEADS.to_owned()));
+        }
+        self.site.learn(&self.record, changes.terms.as_ref()).await?;
+        if let Some(repository) = &left_out {
+            self.leave_out(repository).await?;
+        }
+        for revision in &mut changes.revisions {
+            revision.entries.retain(|entry| !caches.covers(entry.repository.as_str()));
+        }
+        Ok(changes)
     }
 
     /// Repeats work for as long as its errors are temporary, and shows them meanwhile.
-    pub(super) async fn insist<T, F: Future<Output = Result<T, FollowError>>>(
+    pub(super) async fn retry<T, F: Future<Output = Result<T, FollowError>>>(
         &self,
-        duty: Duty,
+        task: FollowerTask,
         work: impl Fn() -> F,
     ) -> Result<T, FollowError> {
         let mut pause = PAUSE_MIN;
         loop {
             match work().await {
-                Err(error @ (FollowError::Temporary(_) | FollowError::Unconfirmed(_) | FollowError::Denied(_))) => {
-                    self.show(duty, Some(&error))
-                }
+                Err(error) if error.is_temporary() => self.show(task, Some(&error)),
                 result => {
-                    self.show(duty, None);
+                    self.show(task, None);
                     return result;
                 }
             }
@@ -98,10 +149,13 @@ impl Follower {
     }
 
     /// Sets or clears the error that operators see.
-    pub(super) fn show(&self, duty: Duty, error: Option<&FollowError>) {
-        let shown = error.map(|error| (format!("{:.600}", error.to_string()), matches!(error, FollowError::Denied(_))));
-        let before = std::mem::replace(&mut self.backlog.lock().errors[duty as usize], shown.clone());
-        if let Some(error) = error.filter(|_| before != shown) {
+    pub(super) fn show(&self, task: FollowerTask, error: Option<&FollowError>) {
+        let shown = error
+            .map(|error| ShownError { text: error.shown(), needs_person: matches!(error, FollowError::Denied(_)) });
+        let before = std::mem::replace(self.backlog.lock().error_of(task), shown.clone());
+        if let Some(error) = error
+            && before != shown
+        {
             tracing::warn!(follow = self.link.follow.name, %error, "cannot follow the other site for now");
         }
     }

@@ -6,22 +6,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_raft::RepositoryName;
-use flotilla_raft::follow::SourcePosition;
+use flotilla_raft::follow::{FollowRecord, HistoryMark, SourcePosition};
 use flotilla_raft::network::ConnectionFailure;
+use flotilla_raft::{DocumentName, RepositoryName};
 use flotilla_storage::Digest;
-use reqwest::header::RANGE;
+use parking_lot::Mutex;
+use reqwest::header::{ACCEPT, RANGE};
 use reqwest::redirect::Policy;
-use reqwest::{ClientBuilder, RequestBuilder, Response, StatusCode};
+use reqwest::{ClientBuilder, Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::error::FollowError;
-use super::protocol::{FollowerQuery, SiteInfo};
+use super::protocol::{FollowerQuery, FormerAnswers, FormerItems, SiteInfo, SiteTerms, SourceChanges, SourceDocuments};
+use super::status::FollowStatus;
 use crate::blocking::blocking;
 use crate::documents::authorities;
 use crate::documents::follow::Follow;
 use crate::outgoing::{self, NoLinkLocal};
+use crate::reporters::followers::FollowerReport;
 use crate::values::{lenient, text};
 
 /// How long a connection may take to open, and how long it may be silent.
@@ -31,13 +34,32 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(15);
 /// The largest response that is not a blob, in bytes.
 const RESPONSE_MAX: usize = 64 << 20;
 
+/// What a follower tells its source with each request.
+#[derive(Default)]
+pub(super) struct FollowerProgress {
+    /// `None` for a site that only asks who leads.
+    lag_seconds: Option<u64>,
+    revision: Option<u64>,
+    /// The revision of the source at which documents had last changed when its blocks were taken.
+    pub(super) blocks: u64,
+    /// The revision at which the source had last asked for a report when one was sent.
+    reported: u64,
+}
+
 /// The connection of one `follow` document.
 pub(super) struct SiteLink {
     pub(super) follow: Arc<Follow>,
     /// The id of this cluster.
     pub(super) own: Uuid,
+    /// The level of its state.
+    level: u32,
     /// The id that the other one must have.
     pub(super) source: Option<Uuid>,
+    /// The latest point that must be part of its history. Only kept together with `source`.
+    known: Mutex<Option<HistoryMark>>,
+    /// The id of the other cluster, and the revision at which it last asked for reports.
+    report_request: Mutex<Option<(Uuid, u64)>>,
+    progress: Mutex<FollowerProgress>,
     credentials: Option<PathBuf>,
     http: reqwest::Client,
     /// Counts failures, to go through the URLs.
@@ -47,7 +69,7 @@ pub(super) struct SiteLink {
 impl SiteLink {
     /// # Errors
     /// The `ca` of the document is invalid.
-    pub(super) async fn new(follow: Arc<Follow>, own: Uuid, secrets_dir: &Path) -> anyhow::Result<Self> {
+    pub(super) async fn new(follow: Arc<Follow>, own: Uuid, level: u32, secrets_dir: &Path) -> anyhow::Result<Self> {
         let authorities = authorities::certificates(follow.ca.as_deref())?;
         let configure = |builder: ClientBuilder| {
             builder
@@ -58,35 +80,146 @@ impl SiteLink {
         };
         let http = blocking(move || outgoing::client(authorities, configure)).await??;
         let credentials = follow.credentials_file.as_ref().map(|name| secrets_dir.join("follow").join(name));
-        Ok(Self { follow, own, source: None, credentials, http, turn: AtomicUsize::new(0) })
+        Ok(Self {
+            follow,
+            own,
+            level,
+            source: None,
+            known: Mutex::default(),
+            report_request: Mutex::default(),
+            progress: Mutex::default(),
+            credentials,
+            http,
+            turn: AtomicUsize::new(0),
+        })
     }
 
-    /// Describes the other site, whose history must include the `known` position.
-    pub(super) async fn site(&self, known: Option<SourcePosition>) -> Result<SiteInfo, FollowError> {
-        self.ask("site", known, &[]).await
+    /// Only accepts answers from the cluster and the history that a record has followed.
+    pub(super) fn expect(&mut self, record: &FollowRecord) {
+        self.source = record.source;
+        *self.known.get_mut() = record.standing.known;
+    }
+
+    /// The latest point in the history of the source that any answer has come from.
+    pub(super) fn known(&self) -> Option<HistoryMark> {
+        *self.known.lock()
+    }
+
+    /// The id of the other cluster, and the revision at which it last asked for reports; `None` if it is not known to take any.
+    pub(super) fn report_request(&self) -> Option<(Uuid, u64)> {
+        *self.report_request.lock()
+    }
+
+    /// Changes what the next requests say.
+    pub(super) fn tell(&self, change: impl FnOnce(&mut FollowerProgress)) {
+        change(&mut self.progress.lock());
+    }
+
+    /// Lets the next requests say where this follower is.
+    pub(super) fn tell_status(&self, status: &FollowStatus) {
+        let mut progress = self.progress.lock();
+        progress.lag_seconds = Some(status.lag_seconds);
+        progress.revision = status.revision;
+    }
+
+    /// Describes the other site, whose history must include the `position`.
+    pub(super) async fn site(&self, position: Option<SourcePosition>) -> Result<SiteInfo, FollowError> {
+        let site: SiteInfo = self.ask("site", position, &[]).await?;
+        self.note(site.cluster, site.terms.as_ref());
+        Ok(site)
+    }
+
+    /// The changes after a position. If it `may_wait`, the source only answers once there is something new.
+    pub(super) async fn changes(&self, after: SourcePosition, may_wait: bool) -> Result<SourceChanges, FollowError> {
+        let asked = self.report_request().map_or(0, |(_, asked)| asked);
+        let mut query = self.query(Some(after));
+        if !may_wait {
+            query.documents = None;
+        }
+        let fill = |request: RequestBuilder| request.query(&query).query(&[("asked", asked)]);
+        let changes: SourceChanges = parsed(self.send(Method::GET, "api/v1/source/changes", fill).await?).await?;
+        self.note(self.source.unwrap_or_default(), changes.terms.as_ref());
+        Ok(changes)
+    }
+
+    /// Lists the documents, or fetches those with these names.
+    pub(super) async fn documents(&self, names: &[DocumentName]) -> Result<SourceDocuments, FollowError> {
+        let query = Vec::from_iter(names.iter().map(|name| ("name", name.to_string())));
+        let documents: SourceDocuments = self.ask("documents", None, &query).await?;
+        self.note_mark(documents.known);
+        Ok(documents)
+    }
+
+    /// Asks which of some things the other site has had.
+    pub(super) async fn had(&self, items: &FormerItems) -> Result<FormerAnswers, FollowError> {
+        let query = self.query(None);
+        let fill = |request: RequestBuilder| request.query(&query).json(items);
+        let answers: FormerAnswers = parsed(self.send(Method::POST, "api/v1/source/former", fill).await?).await?;
+        if answers.images.len() != items.images.len() || answers.documents.len() != items.documents.len() {
+            return Err(FollowError::Temporary(
+                "the source has sent a list that does not match the request".to_owned(),
+            ));
+        }
+        Ok(answers)
+    }
+
+    /// Sends a report, which was made after the source had asked for one at this revision.
+    pub(super) async fn report(&self, report: &FollowerReport, asked: u64) -> Result<(), FollowError> {
+        let query = FollowerQuery { reported: Some(asked), ..self.query(None) };
+        self.send(Method::PUT, "api/v1/source/report", |request| request.query(&query).json(report)).await?;
+        self.progress.lock().reported = asked;
+        Ok(())
     }
 
     /// Sends a request to one of the routes for followers.
     pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         route: &str,
-        known: Option<SourcePosition>,
+        position: Option<SourcePosition>,
         more: &[(&str, String)],
     ) -> Result<T, FollowError> {
-        let query = FollowerQuery {
+        let query = self.query(position);
+        let fill = |request: RequestBuilder| request.query(&query).query(more);
+        parsed(self.send(Method::GET, &format!("api/v1/source/{route}"), fill).await?).await
+    }
+
+    fn query(&self, position: Option<SourcePosition>) -> FollowerQuery {
+        let known = self.known();
+        let progress = self.progress.lock();
+        FollowerQuery {
             follower: self.own,
             repositories: self.follow.scope.0.join(","),
             accounts: self.follow.copies_accounts,
             source: self.source,
-            revision: known.map(|known| known.revision),
-            changed_ms: known.map(|known| known.changed_ms),
-        };
-        let body =
-            whole(self.send(&format!("api/v1/source/{route}"), |request| request.query(&query).query(more)).await?)
-                .await?;
-        Ok(blocking(move || serde_json::from_slice(&body))
-            .await?
-            .context("the other site has sent an unexpected response: check `urls`")?)
+            revision: position.map(|position| position.revision),
+            changed_ms: position.map(|position| position.changed_ms),
+            level: Some(self.level),
+            known_revision: known.map(|known| known.position.revision),
+            known_ms: known.map(|known| known.position.changed_ms),
+            known_era: known.map(|known| known.era),
+            lag: progress.lag_seconds,
+            reached: progress.revision,
+            documents: Some(progress.blocks),
+            reported: Some(progress.reported),
+        }
+    }
+
+    fn note(&self, cluster: Uuid, terms: Option<&SiteTerms>) {
+        *self.report_request.lock() = terms.map(|terms| (cluster, terms.asked));
+        self.note_mark(terms.map(|terms| terms.mark));
+    }
+
+    fn note_mark(&self, mark: Option<HistoryMark>) {
+        let mut known = self.known.lock();
+        if self.source.is_some() && mark.map(|it| it.position.revision) > known.map(|it| it.position.revision) {
+            *known = mark;
+        }
+    }
+
+    /// Begins to read a manifest as it is pulled.
+    pub(super) async fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Response, FollowError> {
+        self.send(Method::GET, &format!("v2/{repository}/manifests/{digest}"), |request| request.header(ACCEPT, "*/*"))
+            .await
     }
 
     /// Begins to read a blob at an offset. Unless the status is 206, it begins at 0.
@@ -99,16 +232,23 @@ impl SiteLink {
         let fill = |request: RequestBuilder| {
             if offset > 0 { request.header(RANGE, format!("bytes={offset}-")) } else { request }
         };
-        self.send(&format!("v2/{repository}/blobs/{digest}"), fill).await
+        self.send(Method::GET, &format!("v2/{repository}/blobs/{digest}"), fill).await
     }
 
     /// Tries each URL once, beginning with the one that worked last.
-    async fn send(&self, path: &str, fill: impl Fn(RequestBuilder) -> RequestBuilder) -> Result<Response, FollowError> {
-        let (login, urls) = (self.login().await?, &self.follow.urls);
-        let (first, mut reason) = (self.turn.load(Ordering::Relaxed), String::new());
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        fill: impl Fn(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Response, FollowError> {
+        let login = self.login().await.map_err(|error| FollowError::Denied(format!("{error:#}")))?;
+        let urls = &self.follow.urls;
+        let first = self.turn.load(Ordering::Relaxed);
+        let mut reason = String::new();
         for turn in first..first + urls.len() {
             let site = urls[turn % urls.len()].origin().ascii_serialization();
-            let mut request = fill(self.http.get(format!("{site}/{path}")));
+            let mut request = fill(self.http.request(method.clone(), format!("{site}/{path}")));
             if let Some((name, token)) = &login {
                 request = request.basic_auth(name, Some(token));
             }
@@ -158,7 +298,7 @@ async fn refusal(site: &str, response: Response) -> FollowError {
     let reason = format!("{site} says: {message:.300}");
     match status {
         StatusCode::UNAUTHORIZED => FollowError::Denied(format!("{reason} (see `credentials_file`)")),
-        StatusCode::FORBIDDEN => FollowError::Denied(reason),
+        StatusCode::FORBIDDEN | StatusCode::CONFLICT => FollowError::Denied(reason),
         StatusCode::NOT_FOUND if matches!(field("code"), Some("MANIFEST_UNKNOWN" | "BLOB_UNKNOWN")) => {
             FollowError::Gone(reason)
         }
@@ -169,6 +309,12 @@ async fn refusal(site: &str, response: Response) -> FollowError {
         StatusCode::PRECONDITION_FAILED => FollowError::Undecidable(reason),
         _ => FollowError::Temporary(reason),
     }
+}
+
+async fn parsed<T: DeserializeOwned + Send + 'static>(response: Response) -> Result<T, FollowError> {
+    let body = whole(response).await?;
+    let parsed = blocking(move || serde_json::from_slice(&body)).await?;
+    Ok(parsed.context("the other site has sent an unexpected response: check `urls`")?)
 }
 
 /// Reads a response into memory.

@@ -3,9 +3,11 @@
 use actix_web::ResponseError as _;
 use actix_web::http::header::WARNING;
 use actix_web::http::{Method, StatusCode};
+use flotilla_raft::command::FollowAction;
 use flotilla_raft::follow::{FollowRecord, FollowRole};
-use flotilla_raft::{RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{Outcome, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::StorageError;
+use uuid::Uuid;
 
 use super::Follows;
 use super::protocol::name_hash;
@@ -24,10 +26,13 @@ pub(crate) struct FollowedRead {
 impl Follows {
     fn record_of(&self, repository: &RepositoryName) -> Result<Option<FollowRecord>, StorageError> {
         let registry = self.consensus.registry();
-        let Some(record) = registry.follows()?.into_iter().find(|record| record.refusal(repository).is_some()) else {
+        let Some(record) = registry.follows()?.into_iter().find(|record| record.is_read_only(repository)) else {
             return Ok(None);
         };
-        Ok(self.upkeep.documents().upstreams().of(registry, repository)?.is_none().then_some(record))
+        // A record of level 7 does not name the caches.
+        let is_followed =
+            record.knows_caches() || self.upkeep.documents().upstreams().of(registry, repository)?.is_none();
+        Ok(is_followed.then_some(record))
     }
 
     /// Refuses a change before its blobs are sent. Apply decides in any case.
@@ -38,6 +43,22 @@ impl Follows {
         self.record_of(repository)?
             .and_then(|record| record.refusal(repository))
             .map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+
+    /// Erases what the source has deleted from a followed repository. Returns the revision; `None` if it is not followed.
+    ///
+    /// # Errors
+    /// 403 if the source has deleted nothing there, or a block keeps it; 503 without a quorum.
+    pub(crate) async fn erase_history(&self, repository: &RepositoryName) -> Result<Option<u64>, HttpError> {
+        self.consensus.read_barrier().await?;
+        let Some(record) = self.record_of(repository)?.filter(FollowRecord::knows_caches) else { return Ok(None) };
+        loop {
+            let command = self.command(&record.name, record.since, FollowAction::Erase(repository.clone()));
+            let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
+            if answer.result? != Outcome::Unfinished {
+                return Ok(Some(answer.revision));
+            }
+        }
     }
 
     /// Checks a request of the Distribution API. Returns what [`Follows::explain`] needs if it reads from a followed repository.

@@ -17,11 +17,17 @@ pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> 
     let registry = node.consensus.registry();
     let mut found = BTreeMap::new();
     let mut owners = BTreeMap::new();
+    let disabled = registry.disabled_secrets()?;
     for robot in node.documents.robots(registry)?.into_iter().map(|robot| robot.content) {
         for secret in robot.secrets() {
             let first = owners.entry(secret.plain).or_insert_with(|| robot.name.clone());
             let (message, whose) = if *first != robot.name {
                 (format!("robot:{first} and robot:{} have the same token", robot.name), "each of them")
+            } else if disabled.contains(&secret.named) {
+                (
+                    format!("robot:{} has a token that has ended at one of two sites, and no longer works", robot.name),
+                    "it",
+                )
             } else if registry.has_ended(secret.plain)? || registry.has_ended(secret.named)? {
                 (format!("robot:{} has a token that has ended for another robot, or in a backup", robot.name), "it")
             } else {
@@ -35,7 +41,11 @@ pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> 
     for user in node.documents.users(registry)?.into_iter().map(|user| user.content) {
         if registry.has_ended(user.secret().named)? {
             let subject = format!("user:{}", user.name);
-            let message = format!("{subject} has a password that has ended according to a backup");
+            let how = match disabled.contains(&user.secret().named) {
+                true => "at one of two sites, and no longer works",
+                false => "according to a backup",
+            };
+            let message = format!("{subject} has a password that has ended {how}");
             let remedy = format!("Run `flotilla user password {0}`, or `flotilla delete user/{0}`", user.name);
             found.insert(subject.clone(), Problem::new(ProblemKind::SecretReused, subject, message, remedy));
         }

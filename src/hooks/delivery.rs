@@ -156,7 +156,7 @@ impl Delivery {
         }
         let origin = self.hooks.origin(&self.hook).await?;
         while let Some(event) = events.next() {
-            let notification = Notification::new(self.hook.format, event, origin.id(event.place), &origin.registry);
+            let notification = Notification::new(self.hook.format, event, origin.id(event), &origin.registry);
             let mut sending = pin!(sender.send(&notification));
             let (sent, is_slow) = match timeout(SAVED_WITHIN, &mut sending).await {
                 Ok(sent) => (sent, false),

@@ -3,7 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use flotilla_raft::{Change, Changed, Cursor, DocumentName, DocumentVersion, Place, Registry, RepositoryName, Tag};
+use flotilla_raft::{
+    Change, Changed, Cursor, DocumentName, DocumentVersion, Place, Provenance, Registry, RepositoryName, Tag, actor,
+};
 use flotilla_storage::{Digest, StorageError};
 
 use crate::documents::block::Block;
@@ -21,6 +23,7 @@ pub(super) struct HookEvent {
     pub(super) actor: String,
     /// Since the Unix epoch.
     pub(super) time: Duration,
+    pub(super) provenance: Provenance,
 }
 
 /// What an event concerns.
@@ -33,6 +36,12 @@ pub(super) enum About {
 }
 
 impl HookEvent {
+    /// A copied change is announced under the account that has first made it.
+    fn new(place: Place, kind: EventType, about: About, actor: &str, time_ms: u64, provenance: Provenance) -> Self {
+        let actor = actor::original(actor).to_owned();
+        Self { place, kind, about, actor, time: Duration::from_millis(time_ms), provenance }
+    }
+
     /// Whether a hook wants it. Without settings, no repository belongs to the cache.
     fn passes(&self, hook: &Hook, settings: Option<&Settings>) -> bool {
         let is_covered = match &self.about {
@@ -43,7 +52,12 @@ impl HookEvent {
             }
             About::Block { .. } => true,
         };
-        is_covered && hook.events.contains(&self.kind)
+        let is_announced = match self.provenance {
+            Provenance::Own => true,
+            Provenance::Copied(_) | Provenance::Compared => hook.includes_copies(),
+            Provenance::FirstComparison => false,
+        };
+        is_covered && is_announced && hook.events.contains(&self.kind)
     }
 }
 
@@ -114,11 +128,11 @@ pub(super) fn pending(
     let has_blocks = Place::after(registry.kind_revision("block")?) > after;
     let has_changes = has_blocks || !changes.is_empty();
     let mut events = if has_blocks { of_blocks(registry, after, end)? } else { Vec::new() };
-    for (place, Change { what, repository, tag, digest, previous, actor, time_ms }) in changes {
+    for (place, Change { what, repository, tag, digest, previous, actor, time_ms, notes }) in changes {
         let Some(tag) = tag else { continue };
         let kind = if what == Changed::TagPut { EventType::TagPut } else { EventType::TagDelete };
         let about = About::Tag { repository, tag, digest, previous };
-        events.push(HookEvent { place, kind, about, actor, time: Duration::from_millis(time_ms) });
+        events.push(HookEvent::new(place, kind, about, &actor, time_ms, notes.provenance));
     }
     events.retain(|event| event.passes(hook, None));
     if !events.is_empty() {
@@ -148,15 +162,15 @@ fn of_blocks(registry: &Registry, after: Place, end: Place) -> Result<Vec<HookEv
     let mut events: Vec<HookEvent> = Vec::new();
     for name in registry.document_names()?.into_iter().filter(|name| name.kind() == "block") {
         let mut before = end.revision.checked_add(1);
-        while let Some((revision, DocumentVersion { text, time_ms, actor })) =
+        while let Some((revision, DocumentVersion { text, time_ms, actor, provenance })) =
             registry.document_version(&name, before)?.filter(|(revision, _)| Place::after(*revision) > after)
         {
             before = Some(revision);
             let number = events.iter().filter(|event| event.place.revision == revision).count() as u32;
             let kind = if text.is_some() { EventType::BlockPut } else { EventType::BlockDelete };
             let block = text.and_then(|text| Block::parse(&text).ok()).map(Box::new);
-            let (about, time) = (About::Block { name: name.name().to_owned(), block }, Duration::from_millis(time_ms));
-            events.push(HookEvent { place: Place { revision, number }, kind, about, actor, time });
+            let about = About::Block { name: name.name().to_owned(), block };
+            events.push(HookEvent::new(Place { revision, number }, kind, about, &actor, time_ms, provenance));
         }
     }
     events.retain(|event| after < event.place && event.place <= end);

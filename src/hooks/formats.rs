@@ -9,7 +9,7 @@ use crate::timestamp::rfc3339;
 
 /// A request, before it is signed.
 pub(super) struct Notification {
-    /// The same for each attempt, and for no other event of any cluster.
+    /// The same for each attempt and for the copies of the event at other sites, and for no other event.
     pub(super) id: String,
     pub(super) content_type: &'static str,
     pub(super) body: String,
@@ -116,7 +116,7 @@ mod tests {
 
     fn body(format: HookFormat, kind: EventType, about: About) -> Value {
         let (place, time) = (Place { revision: 812, number: 1 }, Duration::from_secs(1_798_300_000));
-        let event = HookEvent { place, kind, about, actor: "robot:ci".into(), time };
+        let event = HookEvent { place, kind, about, actor: "robot:ci".into(), time, provenance: Default::default() };
         serde_json::from_str(&Notification::new(format, &event, "c_812_1".into(), "reg.example:5000").body).unwrap()
     }
 

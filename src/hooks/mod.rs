@@ -12,7 +12,7 @@ mod status;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use flotilla_raft::{Consensus, Cursor, DocumentName, Place, Tasks, WholeState as _};
+use flotilla_raft::{Consensus, Cursor, DocumentName, Place, Provenance, Tasks, WholeState as _};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -52,9 +52,13 @@ struct Origin {
 }
 
 impl Origin {
-    /// Revisions begin anew after a restore, and Standard Webhooks allows no dot.
-    fn id(&self, Place { revision, number }: Place) -> String {
-        format!("{}_{revision}_{number}", self.cluster.simple())
+    /// Revisions begin anew after a restore, and Standard Webhooks allows no dot. A copy has the id of its original.
+    fn id(&self, event: &HookEvent) -> String {
+        let (cluster, Place { revision, number }) = match event.provenance {
+            Provenance::Copied(original) => (original.site, original.place),
+            Provenance::Own | Provenance::Compared | Provenance::FirstComparison => (self.cluster, event.place),
+        };
+        format!("{}_{revision}_{number}", cluster.simple())
     }
 }
 
@@ -127,7 +131,14 @@ impl Hooks {
     pub(crate) async fn test(&self, hook: Arc<Hook>, actor: String) -> anyhow::Result<()> {
         let (repository, tag) = ("flotilla/test".parse()?, "test".parse()?);
         let about = About::Tag { repository, tag, digest: Some(Digest::of(Algorithm::Sha256, b"")), previous: None };
-        let event = HookEvent { place: Place::default(), kind: EventType::TagPut, about, actor, time: now() };
+        let event = HookEvent {
+            place: Place::default(),
+            kind: EventType::TagPut,
+            about,
+            actor,
+            time: now(),
+            provenance: Provenance::Own,
+        };
         let (id, origin) = (format!("test_{}", Uuid::new_v4().simple()), self.origin(&hook).await?);
         let notification = Notification::new(hook.format, &event, id, &origin.registry);
         let sent = Sender::new(hook, &self.config.secrets_dir).await?.send(&notification).await;

@@ -317,9 +317,10 @@ impl From<Refusal> for HttpError {
             Refusal::BlobUnknown => Self::not_found(Code::BlobUnknown, message),
             Refusal::ContentMissing(digests) => content_missing(&digests),
             Refusal::ConditionFailed { current, .. } => condition_failed(message, current),
-            Refusal::TagImmutable { .. } | Refusal::Followed { .. } | Refusal::Blocked { .. } => {
-                Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
-            }
+            Refusal::TagImmutable { .. }
+            | Refusal::Followed { .. }
+            | Refusal::DocumentCopied { .. }
+            | Refusal::Blocked { .. } => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
             Refusal::MediaTypeDiffers { .. } => Self::bad_request(Code::ManifestInvalid, message),
             Refusal::DocumentUnknown { .. } => Self::not_found(Code::Unsupported, message),
             Refusal::DocumentChanged { .. } => Self::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message),

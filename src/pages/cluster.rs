@@ -87,6 +87,9 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
                 thead { tr { th { "Follow" } th { "State" } th { "Revision" } th { "Lag" } th { "Error" } } }
                 tbody { @for follow in &status.follows { tr { @for cell in follow.cells() { td.wrap { (cell) } } } } }
             } }
+            @for follow in &status.follows {
+                @if let Some(switch) = &follow.switch { p { (follow.name) ": " (switch.to_string()) "." } }
+            }
         }
         h2 { "Commands" }
         dl.commands {

@@ -53,6 +53,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/health", get().to(own_health))
         .route("/peer/v1/settings", get().to(settings))
         .route("/peer/v1/reporters", get().to(reporters))
+        .route("/peer/v1/contacts", get().to(contacts))
         .route("/peer/v1/worker-failures", get().to(worker_failures))
         .route("/peer/v1/report", get().to(report));
 }
@@ -92,6 +93,10 @@ async fn report(node: Data<Node>) -> impl Responder {
 
 async fn reporters(node: Data<Node>) -> impl Responder {
     Json(node.upkeep.reporters().heard())
+}
+
+async fn contacts(node: Data<Node>) -> impl Responder {
+    Json(node.upkeep.contacts().known())
 }
 
 async fn worker_failures(node: Data<Node>) -> impl Responder {

@@ -70,7 +70,7 @@ kinds! {
     HookGap = "hook_gap",
     /// A follower has failed to start or to continue for ten seconds, or is five minutes behind its source.
     FollowBehind = "follow_behind",
-    /// A follower waits for a decision or a permission, or a hand-over does not finish.
+    /// A follower waits for a decision or a permission, or both sites lead, or neither does.
     FollowStopped = "follow_stopped",
     /// In the last ten minutes, logins failed for a reason that an operator can fix.
     LoginsRefused = "logins_refused",

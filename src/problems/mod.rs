@@ -42,7 +42,7 @@ pub(crate) struct Problem {
     pub(crate) nodes: Vec<String>,
     /// When it was first seen, in RFC 3339 format.
     pub(crate) since: String,
-    /// Whether writes are refused or redundancy is lost. Only such problems change the verdict.
+    /// Whether writes are refused, redundancy is lost, or two sites do not work together. Only such problems change the verdict.
     pub(crate) degrades: bool,
     /// What is wrong.
     pub(crate) message: String,

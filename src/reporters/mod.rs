@@ -3,14 +3,15 @@
 //! Their images are in the state. When each last reported is only in the memory of the nodes, which ask each other, so a report
 //! without changes writes nothing. If all nodes forget it, retention waits for the next report.
 
+pub(crate) mod followers;
 pub(crate) mod protocol;
 mod receive;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Consensus, DocumentName, ReportHead, Tasks, WholeState as _};
+use flotilla_raft::{Consensus, DocumentName, ReportHead, ReportedImage, Tasks, WholeState as _};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -204,4 +205,15 @@ impl Reporters {
         };
         Ok(self.known()?.iter().filter_map(problem).collect())
     }
+}
+
+/// What was added and what was removed, sorted by row, so that each log entry rewrites few of them.
+fn differences(old: Vec<ReportedImage>, new: Vec<ReportedImage>) -> (Vec<ReportedImage>, Vec<ReportedImage>) {
+    let (old, new) = (BTreeSet::from_iter(old), BTreeSet::from_iter(new));
+    let only_in = |one: &BTreeSet<ReportedImage>, other| {
+        let mut entries = Vec::from_iter(one.difference(other).cloned());
+        entries.sort_by_cached_key(ReportedImage::bucket);
+        entries
+    };
+    (only_in(&new, &old), only_in(&old, &new))
 }

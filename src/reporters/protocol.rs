@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 /// The most entries in a report.
-const ENTRIES_MAX: usize = 50_000;
+pub(crate) const ENTRIES_MAX: usize = 50_000;
 
 /// The longest name of an image, and the longest of the other texts, in bytes.
 const IMAGE_MAX: usize = 2048;
@@ -100,7 +100,9 @@ impl ClusterReport {
 }
 
 /// Reads a list, and stops at the first entry beyond `MAX`. Short entries take many times their size in memory.
-fn at_most<'de, const MAX: usize, T: Deserialize<'de>, D: Deserializer<'de>>(list: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn at_most<'de, const MAX: usize, T: Deserialize<'de>, D: Deserializer<'de>>(
+    list: D,
+) -> Result<Vec<T>, D::Error> {
     struct Entries<const MAX: usize, T>(PhantomData<T>);
 
     impl<'de, const MAX: usize, T: Deserialize<'de>> Visitor<'de> for Entries<MAX, T> {

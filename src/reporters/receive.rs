@@ -1,16 +1,15 @@
 //! Tells reporters when to report, and writes what has changed.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flotilla_raft::{Command, DocumentName, Refusal, ReportChange, ReportedImage, WholeState as _};
+use flotilla_raft::{Command, DocumentName, Refusal, ReportChange, WholeState as _};
 use flotilla_storage::StorageError;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn};
-use super::{LOOK_EVERY, Reporter, Reporters};
+use super::{LOOK_EVERY, Reporter, Reporters, differences};
 use crate::blocking::blocking;
 use crate::http::error::{Code, HttpError};
 
@@ -106,15 +105,4 @@ impl Reporters {
         self.hear(name.clone(), ticket);
         Ok(receipt)
     }
-}
-
-/// What was added and what was removed, sorted by row, so that each log entry rewrites few of them.
-fn differences(old: Vec<ReportedImage>, new: Vec<ReportedImage>) -> (Vec<ReportedImage>, Vec<ReportedImage>) {
-    let (old, new) = (BTreeSet::from_iter(old), BTreeSet::from_iter(new));
-    let only_in = |one: &BTreeSet<ReportedImage>, other| {
-        let mut entries = Vec::from_iter(one.difference(other).cloned());
-        entries.sort_by_cached_key(ReportedImage::bucket);
-        entries
-    };
-    (only_in(&new, &old), only_in(&old, &new))
 }

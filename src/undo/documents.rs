@@ -24,7 +24,7 @@ fn changed(
     while let Some((revision, version)) = registry.document_version(name, before)?
         && version.time_ms >= *incident.times_ms.start()
     {
-        if incident.includes(revision, version.time_ms, &version.actor) {
+        if incident.includes_copy(revision, version.time_ms, &version.actor, version.provenance) {
             (first, changed_since_by) = (Some(revision), other.clone());
         } else {
             other.get_or_insert_with(|| account(&version.actor).to_owned());

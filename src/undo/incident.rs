@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{Change, Changed, Place, Registry, RepositoryName, Tag};
+use flotilla_raft::{Change, Changed, Place, Provenance, Registry, RepositoryName, Tag, TagVersion, actor};
 use flotilla_storage::{Digest, StorageError};
 
 use crate::documents::access::ANONYMOUS;
@@ -32,11 +32,26 @@ pub(crate) struct Incident {
 }
 
 impl Incident {
-    /// Whether a change in one of its repositories is part of it.
+    /// Whether a change in one of its repositories is part of it, by its time at this site.
     pub(super) fn includes(&self, revision: u64, time_ms: u64, actor: &str) -> bool {
-        self.revisions.contains(&revision)
-            && self.times_ms.contains(&time_ms)
-            && self.actor.as_ref().is_none_or(|own| own == actor)
+        self.includes_copy(revision, time_ms, actor, Provenance::Own)
+    }
+
+    /// As [`Incident::includes`], for a change that may be a copy. That belongs to the follower at the time when it arrived, and to
+    /// the account that has first made it at the time when it did.
+    pub(super) fn includes_copy(&self, revision: u64, time_ms: u64, actor: &str, provenance: Provenance) -> bool {
+        let time_ms = match self.actor.as_deref() {
+            None => time_ms,
+            Some(own) if own == actor::local(actor) => time_ms,
+            Some(own) if own == actor::original(actor) => provenance.time_ms(time_ms),
+            Some(_) => return false,
+        };
+        self.revisions.contains(&revision) && self.times_ms.contains(&time_ms)
+    }
+
+    /// Whether a version of a tag is part of it.
+    pub(super) fn includes_version(&self, revision: u64, version: &TagVersion) -> bool {
+        self.includes_copy(revision, version.time_ms, &version.actor, version.lineage.provenance)
     }
 
     pub(super) fn covers(&self, repository: &RepositoryName) -> bool {
@@ -117,13 +132,14 @@ impl Touched {
     }
 
     fn add(&mut self, incident: &Incident, revision: u64, change: Change) {
-        let Change { what, repository, tag, digest, actor, time_ms, .. } = change;
+        let Change { what, repository, tag, digest, actor, time_ms, notes, .. } = change;
         let is_covered = incident.covers(&repository);
-        let is_included = is_covered && incident.includes(revision, time_ms, &actor);
+        let is_part = incident.includes_copy(revision, time_ms, &actor, notes.provenance);
+        let is_included = is_covered && is_part;
         if is_covered && !is_included && incident.times_ms.contains(&time_ms) && self.others.len() < ACCOUNTS_MAX {
-            self.others.insert(account(&actor).to_owned());
+            self.others.insert(account(actor::original(&actor)).to_owned());
         }
-        if !is_covered && incident.includes(revision, time_ms, &actor) {
+        if !is_covered && is_part {
             self.elsewhere = Some(repository.clone());
         }
         if let Some(tag) = tag {
@@ -131,7 +147,10 @@ impl Touched {
             return;
         }
         let Some(digest) = digest else { return };
-        let (is_added, key) = (what == Changed::ManifestPut, (repository.clone(), digest));
+        let is_added = what == Changed::ManifestPut;
+        let key = (repository.clone(), digest);
+        // The record of a copied manifest has the time of its original.
+        let time_ms = notes.provenance.time_ms(time_ms);
         if is_included {
             let trail = self
                 .manifests
@@ -143,7 +162,11 @@ impl Touched {
                 self.spread.entry(digest).or_default().insert(repository);
             }
         } else if let Some(trail) = self.manifests.get_mut(&key) {
-            if is_added { trail.added_again_ms = Some(time_ms) } else { trail.deleted_again_by = Some(actor) }
+            if is_added {
+                trail.added_again_ms = Some(time_ms)
+            } else {
+                trail.deleted_again_by = Some(actor::original(&actor).to_owned())
+            }
         } else if let Some(repositories) = self.spread.get_mut(&digest).filter(|_| is_added) {
             repositories.insert(repository);
         }

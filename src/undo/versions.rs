@@ -1,6 +1,6 @@
 //! What a tag would be if an incident had not happened.
 
-use flotilla_raft::TagVersion;
+use flotilla_raft::{TagVersion, actor};
 use flotilla_storage::{Digest, StorageError};
 
 use super::incident::Incident;
@@ -10,7 +10,7 @@ use crate::upkeep::RETENTION_ACTOR;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Untouched {
     /// That of the version which began at this revision.
-    Version(u64, TagVersion),
+    Version(u64, Box<TagVersion>),
     /// It would never have existed.
     Absent,
     /// The history does not reach back far enough.
@@ -34,17 +34,21 @@ impl Untouched {
         loop {
             let (revision, version) = current;
             // If retention has deleted what the incident pushed, nobody has made a decision that deserves respect.
-            let expired = if version.actor == RETENTION_ACTOR { version_at(revision.saturating_sub(1))? } else { None };
-            let is_included = incident.includes(revision, version.time_ms, &version.actor)
-                || expired.is_some_and(|(revision, it)| incident.includes(revision, it.time_ms, &it.actor));
+            let expired = if actor::original(&version.actor) == RETENTION_ACTOR {
+                version_at(revision.saturating_sub(1))?
+            } else {
+                None
+            };
+            let is_included = incident.includes_version(revision, &version)
+                || expired.is_some_and(|(revision, it)| incident.includes_version(revision, &it));
             let earlier =
                 if is_included { revision.checked_sub(1) } else { version.lineage.repeats.filter(|it| *it < revision) };
-            let Some(earlier) = earlier else { return Ok(Self::Version(revision, version)) };
+            let Some(earlier) = earlier else { return Ok(Self::Version(revision, Box::new(version))) };
             current = match version_at(earlier)? {
                 Some(found) => found,
                 None if is_included && revision <= floor()? => return Ok(Self::Forgotten),
                 None if is_included || version.digest.is_none() => return Ok(Self::Absent),
-                None => return Ok(Self::Version(revision, version)),
+                None => return Ok(Self::Version(revision, Box::new(version))),
             };
         }
     }

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_raft::follow::FollowScope;
 use flotilla_raft::{Command, ProposeError, Registry, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
@@ -15,6 +16,7 @@ use crate::documents::images::ImageRules;
 use crate::image::ImageGraph;
 use crate::kubernetes::{Age, ForbiddenLists, MentionedImages, Workloads};
 use crate::reporters::Reporter;
+use crate::reporters::followers::UsedAtFollower;
 
 /// How often to check whether something deletes images, so that the permissions in Kubernetes matter.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -26,7 +28,10 @@ const ASK_EVERY: Duration = Duration::from_secs(60);
 pub(super) const COMMAND_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The same for the leader's own runs.
-pub(crate) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
+pub(super) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
+
+/// How long to wait for the reports of followers. One that is late does not pause retention.
+const FOLLOWERS_PATIENCE: Duration = Duration::from_secs(25);
 
 /// What this node may not list in Kubernetes, and when it last asked.
 #[derive(Default)]
@@ -83,6 +88,49 @@ impl InUse {
         Ok(())
     }
 
+    fn add_followers(&mut self, images: Vec<UsedAtFollower>) {
+        for image in images {
+            match image {
+                UsedAtFollower::Tag(repository, tag) => self.tags.insert((repository, tag)),
+                UsedAtFollower::Digest(repository, digest) => self.digests.insert((repository, digest)),
+            };
+        }
+    }
+
+    /// Those in some repositories that exist here, as `REPOSITORY:TAG` and `REPOSITORY@DIGEST`. Blocks.
+    pub(crate) fn names(&self, registry: &Registry, scope: &FollowScope) -> Result<Vec<String>, StorageError> {
+        let mut names = Vec::new();
+        for (repository, digest) in &self.digests {
+            if scope.covers(repository.as_str()) && registry.repository_exists(repository)? {
+                names.push(format!("{repository}@{digest}"));
+            }
+        }
+        for (repository, tag) in &self.tags {
+            if scope.covers(repository.as_str()) && registry.repository_exists(repository)? {
+                names.push(format!("{repository}:{tag}"));
+            }
+        }
+        Ok(names)
+    }
+
+    /// The manifests of the images in some repositories, with their platforms but without their attachments. Blocks.
+    pub(crate) fn images_in(
+        &self,
+        registry: &Registry,
+        repositories: &HashSet<&RepositoryName>,
+    ) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
+        let mut images = Vec::from_iter(self.digests.iter().filter(|(it, _)| repositories.contains(it)).cloned());
+        for (repository, tag) in self.tags.iter().filter(|(it, _)| repositories.contains(it)) {
+            images.extend(registry.tag(repository, tag)?.map(|record| (repository.clone(), record.digest)));
+        }
+        let mut manifests = HashSet::new();
+        for (repository, image) in images {
+            let parts = ImageGraph::new(registry, &repository).digests(image)?;
+            manifests.extend(parts.into_iter().map(|part| (repository.clone(), part)));
+        }
+        Ok(manifests)
+    }
+
     /// Whether a pull at this time may have been for a pod that the list does not have.
     pub(crate) fn may_miss(&self, pulled_ms: u64) -> bool {
         self.listed_ms.is_some_and(|listed_ms| pulled_ms >= listed_ms)
@@ -137,11 +185,31 @@ impl InUse {
 }
 
 impl Upkeep {
-    /// Asks all other clusters for a report, and waits until [`Upkeep::in_use`] has them. Returns `false` if there are none.
+    /// Whether finding the images in use needs the API server.
+    pub(crate) fn asks_kubernetes(&self) -> bool {
+        self.own.kubernetes.is_some()
+    }
+
+    /// Asks all other clusters and all followers for a report, and waits until [`Upkeep::in_use`] has them. Returns
+    /// `false` if there are none.
     ///
     /// # Errors
-    /// One is silent or has not reported in time, so nothing may be deleted.
-    pub(crate) async fn renew_reports(&self, patience: Duration) -> Result<bool, CollectError> {
+    /// A cluster is silent or has not reported in time, so nothing may be deleted.
+    pub(super) async fn renew_reports(&self, patience: Duration) -> Result<bool, CollectError> {
+        let has_clusters = self.renew_cluster_reports(patience).await?;
+        let has_followers = self.followers().renew_reports(patience.min(FOLLOWERS_PATIENCE)).await;
+        if !has_followers.map_err(CollectError::Pulls)? {
+            return Ok(has_clusters);
+        }
+        self.consensus.read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
+        Ok(true)
+    }
+
+    /// As [`Upkeep::renew_reports`], without the followers. Two sites that follow each other would otherwise keep asking.
+    ///
+    /// # Errors
+    /// A cluster is silent or has not reported in time.
+    pub(crate) async fn renew_cluster_reports(&self, patience: Duration) -> Result<bool, CollectError> {
         if self.reporters().all().await?.is_empty() {
             return Ok(false);
         }
@@ -163,7 +231,15 @@ impl Upkeep {
     /// # Errors
     /// The API server does not say what runs, so nothing may be deleted.
     pub(crate) async fn in_use(&self) -> Result<InUse, CollectError> {
-        self.in_use_by(Age::New).await
+        self.in_use_by(Age::New, None).await
+    }
+
+    /// As [`Upkeep::in_use`], without what a site has reported when it was a follower of this one.
+    ///
+    /// # Errors
+    /// As [`Upkeep::in_use`].
+    pub(crate) async fn in_use_besides(&self, site: Uuid) -> Result<InUse, CollectError> {
+        self.in_use_by(Age::New, Some(site)).await
     }
 
     /// The images that were in use a few seconds ago. See [`InUse::may_miss`].
@@ -171,20 +247,25 @@ impl Upkeep {
     /// # Errors
     /// As [`Upkeep::in_use`].
     pub(crate) async fn recently_in_use(&self) -> Result<InUse, CollectError> {
-        self.in_use_by(Age::Recent).await
+        self.in_use_by(Age::Recent, None).await
     }
 
-    /// Whether finding the images in use needs the API server.
-    pub(crate) fn asks_kubernetes(&self) -> bool {
-        self.own.kubernetes.is_some()
+    /// As [`Upkeep::recently_in_use`], without what a site has reported when it was a follower of this one.
+    ///
+    /// # Errors
+    /// As [`Upkeep::in_use`].
+    pub(crate) async fn recently_in_use_besides(&self, site: Option<Uuid>) -> Result<InUse, CollectError> {
+        self.in_use_by(Age::Recent, site).await
     }
 
-    async fn in_use_by(&self, age: Age) -> Result<InUse, CollectError> {
+    async fn in_use_by(&self, age: Age, besides: Option<Uuid>) -> Result<InUse, CollectError> {
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
         let signers = blocking(move || documents.signers(&registry)).await??;
         let signatures = signers.iter().filter_map(|signer| signer.repository.clone()).collect();
         let (own, others) = (self.own_workloads(age).await?, self.reporters().all().await?);
-        if own.is_none() && others.is_empty() {
+        let followers = self.followers().clone();
+        let at_followers = blocking(move || followers.images(besides)).await??;
+        if own.is_none() && others.is_empty() && at_followers.is_empty() {
             return Ok(InUse { signatures, ..InUse::default() });
         }
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
@@ -195,6 +276,7 @@ impl Upkeep {
             let own = own.map(|own| InUse::of(&own.images.references, &rules));
             let mut in_use = InUse { signatures, listed_ms, ..own.unwrap_or_default() };
             others.iter().try_for_each(|cluster| in_use.add_report(&registry, cluster, &rules))?;
+            in_use.add_followers(at_followers);
             Ok::<_, CollectError>(in_use.with_signing(&registry)?)
         });
         in_use.await?

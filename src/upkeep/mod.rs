@@ -22,15 +22,17 @@ use flotilla_raft::{Consensus, Tasks};
 use parking_lot::Mutex;
 
 use crate::blobs::Blobs;
-use crate::config::Config;
+use crate::config::{Auth, Config};
+use crate::contacts::Contacts;
 use crate::documents::in_force::InForce;
 use crate::http::readiness::Readiness;
 use crate::kubernetes::{Installation, Kubernetes};
 use crate::reporters::Reporters;
+use crate::reporters::followers::Followers;
 pub(crate) use byte_rate::Rate;
 use confirmation::Questions;
+pub(crate) use in_use::InUse;
 use in_use::ListPermissions;
-pub(crate) use in_use::{InUse, LEADER_PATIENCE};
 use scrub::Scrub;
 
 pub(crate) use error::CollectError;
@@ -38,6 +40,9 @@ pub(crate) use pulls::Pulls;
 pub(crate) use retention::{Expired, PlannedTags, RETENTION_ACTOR};
 pub(crate) use scrub::{NodeScrub, Verification, take_back};
 pub(crate) use storage_limit::StorageSize;
+
+/// The name in the history of tags for what a cache has evicted.
+pub(crate) const EVICTION_ACTOR: &str = "eviction";
 
 /// The upkeep of this node's blobs. Cheap to clone.
 #[derive(Clone)]
@@ -63,6 +68,9 @@ struct Own {
     kubernetes: Option<Kubernetes>,
     /// Knows which images run in other clusters.
     reporters: Reporters,
+    /// Knows which images are in use at the sites that follow this one.
+    followers: Followers,
+    contacts: Contacts,
     permissions: Mutex<ListPermissions>,
     /// The Helm release that this node belongs to, if any.
     installation: Option<Installation>,
@@ -78,6 +86,7 @@ impl Upkeep {
         installation: Option<Installation>,
     ) -> Self {
         let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
+        let contacts = Contacts::new(consensus.clone(), blobs.peers().clone());
         let own = Own {
             repair_rate: Rate::new(config.repair_rate.as_u64()),
             questions: Questions::default(),
@@ -87,6 +96,8 @@ impl Upkeep {
             pulls: Pulls::default(),
             storage_size: Mutex::default(),
             reporters: Reporters::new(consensus.clone(), blobs.peers().clone(), documents.clone()),
+            followers: Followers::new(consensus.clone(), documents.clone(), contacts.clone(), config.auth == Auth::Off),
+            contacts,
             documents,
             kubernetes,
             permissions: Mutex::default(),
@@ -102,6 +113,16 @@ impl Upkeep {
     /// The other Kubernetes clusters.
     pub(crate) fn reporters(&self) -> &Reporters {
         &self.own.reporters
+    }
+
+    /// The sites that follow this one.
+    pub(crate) fn followers(&self) -> &Followers {
+        &self.own.followers
+    }
+
+    /// When this site last heard from other ones.
+    pub(crate) fn contacts(&self) -> &Contacts {
+        &self.own.contacts
     }
 
     /// Starts the background tasks.

@@ -415,7 +415,10 @@ impl Upkeep {
     }
 
     /// Makes all nodes report which manifests their clients pulled, and waits until this one has applied that.
-    pub(super) async fn report_pulls(&self) -> Result<(), CollectError> {
+    ///
+    /// # Errors
+    /// There is no quorum, or a node that is reachable has not reported.
+    pub(crate) async fn report_pulls(&self) -> Result<(), CollectError> {
         let (own, members) = (self.blobs.node_id(), self.consensus.members());
         let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
         let asked = others.map(|member| async move {

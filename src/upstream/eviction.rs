@@ -13,10 +13,7 @@ use uuid::Uuid;
 use super::{Cached, Fetcher, UPSTREAM_ACTOR};
 use crate::blocking::blocking;
 use crate::image::ImageGraph;
-use crate::upkeep::InUse;
-
-/// The name of the eviction in the history of tags.
-const ACTOR: &str = "eviction";
+use crate::upkeep::{EVICTION_ACTOR, InUse};
 
 /// How many repositories, tags and manifests are read at a time.
 const PAGE: usize = 500;
@@ -296,7 +293,7 @@ impl Fetcher {
         loop {
             let command = Command::EvictManifest { repository: repository.clone(), digest };
             let evicted = consensus.propose(Uuid::new_v4(), command);
-            match actor::on_behalf_of(ACTOR.into(), evicted).await {
+            match actor::on_behalf_of(EVICTION_ACTOR.into(), evicted).await {
                 Ok(Answer { result: Ok(Outcome::Unfinished), .. }) => {}
                 Ok(Answer { result: Ok(_), revision }) => {
                     tracing::info!(%repository, %digest, "deleted an image of another registry to make room");

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::{HttpRequest, HttpResponse, get, web};
-use flotilla_raft::RepositoryName;
+use flotilla_raft::{Registry, RepositoryName};
+use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -13,6 +14,7 @@ use crate::documents::former_tag::FormerTag;
 use crate::documents::images::ImageRules;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::view::View;
+use crate::image::ImageGraph;
 use crate::node::Node;
 
 /// The most tags of one block in a response. A block has room for fewer.
@@ -47,6 +49,22 @@ pub(in crate::api) async fn blocked_tags(
         Ok::<_, HttpError>(found)
     });
     Ok(HttpResponse::Ok().json(found.await?))
+}
+
+/// The tags that have named the images of a block, and no longer do. A follower may not have seen them move. Blocks.
+///
+/// # Errors
+/// Damaged data.
+pub(in crate::api) fn tags_that_have_left(registry: &Registry, block: &Block) -> Result<Vec<FormerTag>, StorageError> {
+    let mut found = Vec::new();
+    for former in PlaceSearch::new(registry.clone(), None).tags(&block.digests)?.into_iter().take(TAGS_MAX) {
+        let images = ImageGraph::new(registry, &former.repository);
+        let current = registry.tag(&former.repository, &former.tag)?;
+        if !current.map_or(Ok(false), |record| images.has_blocked(record.digest))? {
+            found.push(former);
+        }
+    }
+    Ok(found)
 }
 
 /// The repository of this registry that a block names, if any.

@@ -30,6 +30,7 @@ use crate::timestamp::{now, rfc3339};
 use crate::values::duration;
 use crate::values::text::bare;
 pub(crate) use former_tags::BlockedTags;
+pub(super) use former_tags::tags_that_have_left;
 use manifests::ManifestSearch;
 use places::PlaceSearch;
 pub(crate) use places::{BlockedPlace, NAMES_MAX};

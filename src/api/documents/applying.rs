@@ -1,14 +1,17 @@
 //! Turns documents into one change: compares them with those in force, and proposes what differs.
 
+use std::collections::BTreeSet;
+
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
 use flotilla_raft::command::DocumentBatch;
 use flotilla_raft::follow::FollowRole;
-use flotilla_raft::secrets::{AccountOrigin, SecretTerms};
+use flotilla_raft::secrets::{AccountOrigin, EndedRecords, SecretIndex as _, SecretTerms};
 use flotilla_raft::{Command, DocumentCondition, DocumentName, Refusal, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
 
+use super::copies::{CopyChanges, CopyHandling};
 use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
 use crate::documents::delegation::is_retention;
@@ -137,6 +140,8 @@ pub(super) struct Terms {
     /// Whether an administrator wants ended passwords and tokens back.
     pub(super) revives_secrets: bool,
     pub(super) is_dry_run: bool,
+    /// Whether they are all documents of a source, such as a directory in Git.
+    pub(super) is_sync: bool,
 }
 
 impl Terms {
@@ -144,17 +149,40 @@ impl Terms {
         let origin = if self.is_restored { AccountOrigin::Restored } else { AccountOrigin::Applied };
         SecretTerms { origin, revives: self.revives_secrets }
     }
+
+    /// A command that has read one document to change it must not print a password that does not work.
+    fn copies(self) -> CopyHandling {
+        match self.expected {
+            _ if self.is_sync || self.is_restored => CopyHandling::Skip,
+            Some(_) => CopyHandling::EndOrRefuse,
+            None => CopyHandling::EndOrSkip,
+        }
+    }
 }
 
 /// Applies the documents that differ from the versions in force, and deletes others in the same change. Passwords and tokens
 /// that an account cannot get are left out with a warning.
 pub(super) async fn put_on_terms(
     node: &Node,
-    documents: Vec<Document>,
-    deleted: Vec<DocumentName>,
+    mut documents: Vec<Document>,
+    mut deleted: Vec<DocumentName>,
     terms: Terms,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
-    replanning(async || Box::pin(put_once(node, documents.clone(), deleted.clone(), terms)).await).await
+    node.consensus.read_barrier().await?;
+    let copies = CopyChanges::take(node, &mut documents, &mut deleted, terms.copies()).await?;
+    let put = async || Box::pin(put_once(node, documents.clone(), deleted.clone(), terms)).await;
+    let mut changes = replanning(put).await?;
+    changes.extend(if terms.is_dry_run { copies.results } else { end_copies(node, copies).await? });
+    Ok(changes)
+}
+
+/// Ends the secrets that a request has taken from copies. Returns what the client is told about these.
+pub(super) async fn end_copies(node: &Node, copies: CopyChanges) -> Result<Vec<ChangedDocument>, HttpError> {
+    if !copies.ended.is_empty() {
+        let command = account_changes::addition(&node.consensus, EndedRecords::new(), copies.ended).await;
+        change(node, command.map_err(unavailable)?).await?;
+    }
+    Ok(copies.results)
 }
 
 async fn put_once(
@@ -258,6 +286,7 @@ fn keep_revocations(
 fn check_follows(registry: &Registry, documents: &[Document], deleted: &[DocumentName]) -> Result<(), HttpError> {
     let (leading, mut kept): (Vec<_>, Vec<_>) =
         registry.follows()?.into_iter().partition(|it| it.role == FollowRole::Leading);
+    kept.retain(|it| !matches!(it.role, FollowRole::Released | FollowRole::Superseded { .. }));
     kept.retain(|it| !deleted.contains(&it.name) && documents.iter().all(|document| document.name != it.name));
     let mut scopes = Vec::from_iter(kept.into_iter().map(|it| (it.name, it.scope)));
     for Document { name, text, .. } in
@@ -282,7 +311,12 @@ fn compare(registry: &Registry, document: &Document, terms: Terms) -> Result<(u6
     let current = if text.is_some() { last_change } else { 0 };
     // Earlier releases did not tell apply about the rules for retention.
     let is_complete = name.kind() != "retention" || registry.has_space_rules()?;
-    if is_complete && text.as_ref() == Some(&document.text) && terms.expected.is_none_or(|expected| expected == current)
+    let disabled = if terms.revives_secrets { registry.disabled_secrets()? } else { BTreeSet::new() };
+    let revives = !disabled.is_empty() && registry.held_by(name)?.iter().any(|secret| disabled.contains(&secret.named));
+    if is_complete
+        && !revives
+        && text.as_ref() == Some(&document.text)
+        && terms.expected.is_none_or(|expected| expected == current)
     {
         return Ok((current, DocumentResult::Unchanged));
     }

@@ -1,7 +1,10 @@
 //! The HTTP API for documents. Settings and policies are applied, deleted, listed and rolled back in the same way.
 
 mod applying;
+mod copies;
 mod sync;
+
+use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
@@ -26,13 +29,18 @@ use crate::http::request::{client, query};
 use crate::http::revision::{self, answer, at_revision};
 use crate::node::Node;
 use crate::oci::past;
+use crate::reporters::followers::FollowerStatus;
 use crate::timestamp::rfc3339;
 use crate::values::text;
-use applying::{Terms, commit, put_on_terms, replanning};
+use applying::{Terms, commit, end_copies, put_on_terms, replanning};
 pub(super) use applying::{change, explained, put_all, retention_with, unavailable};
+use copies::{CopyChanges, CopyHandling};
 
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
+
+/// How long a change of a block waits for the sites that follow this one.
+const FOLLOWERS_WITHIN: Duration = Duration::from_secs(4);
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
@@ -77,6 +85,9 @@ pub(crate) struct DocumentChanges {
     /// If a block is among them: the nodes that have not confirmed the change, and may not follow it yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unconfirmed: Vec<String>,
+    /// If a block is among them: the sites that follow this one, and have not confirmed the change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unconfirmed_followers: Vec<FollowerStatus>,
 }
 
 /// The result for one document.
@@ -171,7 +182,8 @@ async fn put_documents(
     let expected = revision::expected(&request)?;
     let is_restored = query(&request, "restore").is_some_and(|value| value == "true");
     let unchanged_since = unchanged_since(&request)?;
-    let terms = Terms { expected, unchanged_since, is_restored, revives_secrets: revives(&request), is_dry_run: false };
+    let terms =
+        Terms { expected, unchanged_since, is_restored, revives_secrets: revives(&request), ..Terms::default() };
     let documents = documents_in(&node, &request, payload).await?;
     Ok(changed(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
 }
@@ -281,6 +293,12 @@ async fn delete_document(
         skipped.warnings.push("revocations are permanent: the users can log in again and make new tokens".to_owned());
         return Ok(changed(&node, vec![skipped]).await);
     }
+    node.consensus.read_barrier().await?;
+    let copies =
+        CopyChanges::take(&node, &mut Vec::new(), &mut vec![document.clone()], CopyHandling::EndOrRefuse).await?;
+    if !copies.results.is_empty() {
+        return Ok(changed(&node, end_copies(&node, copies).await?).await);
+    }
     let condition = expected.map(DocumentCondition::At);
     let delete = async || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default()).await;
     let revision = replanning(delete).await?;
@@ -357,18 +375,32 @@ async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse
     for change in changes.iter_mut().filter(|change| change.document.kind() == "follow") {
         change.warnings.extend(node.follows.await_effect(&change.document).await);
     }
+    if changes.iter().any(|change| change.document.kind() == "settings") {
+        node.follows.await_caches().await;
+    }
     let follows = node.follows.clone();
-    let mut copies = blocking_http(move || follows.copies()).await.unwrap_or_default();
-    for change in changes.iter_mut().filter(|change| change.result != DocumentResult::Unchanged) {
-        change.warnings.extend(copies.remove(&change.document));
+    let copies = blocking_http(move || follows.copies()).await.unwrap_or_default();
+    for change in &mut changes {
+        let is_made = !matches!(change.result, DocumentResult::Unchanged | DocumentResult::Skipped);
+        if is_made && let Some(follow) = copies.get(&change.document) {
+            change.warnings.push(format!(
+                "{follow} copies this document, and will bring the other site's version back: change it there"
+            ));
+        }
     }
     let revision = changes.iter().map(|change| change.revision).max().unwrap_or_default();
+    let blocks = changes.iter().filter(|change| change.document.kind() == "block");
+    let last_block = blocks.map(|change| change.revision).max();
+    let mut response = DocumentChanges { changes, unconfirmed: Vec::new(), unconfirmed_followers: Vec::new() };
     // Also if it is unchanged: that is how an operator asks again.
-    let unconfirmed = match changes.iter().any(|change| change.document.kind() == "block") {
-        true => node.consensus.wait_applied_everywhere(revision).await,
-        false => Vec::new(),
-    };
-    at_revision(revision, Freshness::Current, &DocumentChanges { changes, unconfirmed })
+    if let Some(last_block) = last_block {
+        response.unconfirmed = node.consensus.wait_applied_everywhere(revision).await;
+        // A block that was skipped, or only planned, has no revision of its own.
+        let made = last_block.min(node.consensus.registry().kind_revision("block").unwrap_or(last_block));
+        response.unconfirmed_followers =
+            node.upkeep.followers().await_blocks(made, FOLLOWERS_WITHIN).await.unwrap_or_default();
+    }
+    at_revision(revision, Freshness::Current, &response)
 }
 
 /// The revision in the query of the request, or else the newest one.
@@ -400,7 +432,7 @@ fn name(path: web::Path<(String, String)>) -> Result<DocumentName, HttpError> {
 }
 
 fn listed(document: DocumentName, (revision, version): (u64, DocumentVersion)) -> ListedVersion {
-    let DocumentVersion { text, time_ms, actor } = version;
+    let DocumentVersion { text, time_ms, actor, .. } = version;
     ListedVersion { document, revision, time: rfc3339(time_ms), actor, deleted: text.is_none() }
 }
 

@@ -44,8 +44,10 @@ pub(super) async fn sync_documents(
     node.consensus.read_barrier().await?;
     let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
     let has_no_rows = (level::SIGN_ON..level::ENDED_SECRETS).contains(&node.consensus.level());
+    let follows = node.follows.clone();
     let plan = move || {
-        let mut plan = source.plan(&registry, documents)?;
+        let copies = follows.copies()?;
+        let mut plan = source.plan(&registry, documents, |name| copies.contains_key(name))?;
         if has_no_rows {
             let revocations = declaring(&registry, &plan.put)?;
             plan.put.extend(revocations);
@@ -64,7 +66,12 @@ pub(super) async fn sync_documents(
             "{name} needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again"
         )));
     }
-    let terms = Terms { unchanged_since: Some(since.unwrap_or(applied).min(applied)), is_dry_run, ..Terms::default() };
+    let terms = Terms {
+        unchanged_since: Some(since.unwrap_or(applied).min(applied)),
+        is_dry_run,
+        is_sync: true,
+        ..Terms::default()
+    };
     let mut changes = put_on_terms(&node, put, deleted, terms).await?;
     changes.retain(|change| change.document.kind() != "revocations");
     for SyncWarning { document, reason } in warnings {

@@ -133,12 +133,15 @@ fn is_unknown(status: StatusCode) -> bool {
     matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED)
 }
 
-/// A secret may have ended while the backup was written. The account in the backup has no other, so it must not count as ended.
+/// A secret may have ended while the backup was written. The account in the backup has no other, so it must not count as ended,
+/// unless it had stopped working before.
 fn keep_valid_secrets(accounts: &mut [EndedAccount], documents: &[Document]) {
     let documents = BTreeMap::from_iter(documents.iter().map(|document| (document.name.as_str(), document)));
+    let disabled = BTreeSet::from_iter(accounts.iter().flat_map(|ended| ended.disabled.clone()));
     for ended in accounts {
         let Some(document) = documents.get(ended.account.as_str()) else { continue };
-        let secrets = secrets_in(&document.name, &document.text).unwrap_or_default();
+        let mut secrets = secrets_in(&document.name, &document.text).unwrap_or_default();
+        secrets.retain(|secret| !disabled.contains(&secret.named.to_string()));
         let valid = secrets.iter().flat_map(|secret| [secret.plain.to_string(), secret.named.to_string()]);
         let valid = BTreeSet::from_iter(valid);
         ended.fingerprints.retain(|fingerprint| !valid.contains(fingerprint));

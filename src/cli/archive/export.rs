@@ -16,7 +16,7 @@ use reqwest::{Method, StatusCode};
 
 use super::layout::{
     BLOB, BLOCKED_TAGS, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, ENDED, EXPORTS, INDEX, Index, LOST,
-    LOST_MANIFESTS, OCI_INDEX, PART, REVISION,
+    LOST_MANIFESTS, OCI_INDEX, PART, REVISION, ROLES,
 };
 use super::list::ListExports;
 use super::prune::{Prune, prune};
@@ -30,6 +30,7 @@ use crate::cli::input;
 use crate::cli::output::{Format, complain, counted, say};
 use crate::documents::block::Block;
 use crate::documents::revocations::NO_REVOCATIONS;
+use crate::follow::saved::SiteRoles;
 use crate::timestamp::{now, rfc3339};
 use images::{ALL, Contents, Listing, ManifestTarget};
 
@@ -199,6 +200,11 @@ impl Export {
         // A file with another size is damaged, and written again.
         let known = archive.contents().await?;
         let target = ManifestTarget { archive, known: &known, elsewhere: earlier };
+        // Before the images, so that a restored site never claims a later lead than that of its content.
+        let roles = match self.everything {
+            true => super::roles::fetch(&self.node).await.context("cannot read the roles of the follow documents")?,
+            false => SiteRoles::default(),
+        };
         let mut listing = Listing::read(&self.node, &self.repository, None, Some(&target)).await?;
         self.check_listing(archive, &listing, previous)?;
         if listing.is_torn {
@@ -209,7 +215,7 @@ impl Export {
         let needed_bytes = needed.iter().map(|(_, (_, size))| size).sum();
         let Some(lost_blobs) = blobs::copy(&self.node, archive, needed, needed_bytes).await? else { return Ok(None) };
         if self.everything {
-            let entry = self.put_all_documents(archive, listing.revision).await?;
+            let entry = self.put_all_documents(archive, listing.revision, &roles).await?;
             listing.manifests.extend(entry);
         }
         let blocks = listing.blocks.iter().cloned().collect();
@@ -223,19 +229,28 @@ impl Export {
         Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes }))
     }
 
-    /// Writes the documents of a revision, and notes the passwords and tokens that have ended.
-    async fn put_all_documents(&self, archive: &Archive, revision: u64) -> anyhow::Result<Option<Descriptor>> {
+    /// Writes the documents of a revision, and notes the passwords and tokens that have ended, and the roles of the site.
+    async fn put_all_documents(
+        &self,
+        archive: &Archive,
+        revision: u64,
+        roles: &SiteRoles,
+    ) -> anyhow::Result<Option<Descriptor>> {
         let mut texts = documents::texts(&self.node, None, Some(revision)).await?;
         let ended = super::ended::fetch(&self.node).await.context("cannot read the revocations")?;
-        if ended.is_empty() {
-            return self.put_with_tags(archive, DOCUMENTS, texts).await;
+        let mut annotations = BTreeMap::new();
+        if !ended.is_empty() {
+            annotations.insert(ENDED.to_owned(), serde_json::to_string(&ended)?);
         }
-        if texts.is_empty() {
+        if !roles.roles.is_empty() {
+            annotations.insert(ROLES.to_owned(), serde_json::to_string(roles)?);
+        }
+        if texts.is_empty() && !annotations.is_empty() {
             texts.push(NO_REVOCATIONS.to_owned());
         }
         let mut entry = self.put_with_tags(archive, DOCUMENTS, texts).await?;
         if let Some(entry) = &mut entry {
-            entry.annotations.insert(ENDED.into(), serde_json::to_string(&ended)?);
+            entry.annotations.append(&mut annotations);
         }
         Ok(entry)
     }

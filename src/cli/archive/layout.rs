@@ -53,6 +53,9 @@ pub(super) const BLOCKED_TAGS: &str = "flotilla.blocked-tags";
 /// document `revocations` has no room for all of them.
 pub(super) const ENDED: &str = "flotilla.ended";
 
+/// The annotation of an entry with documents: the roles of the `follow` documents, in JSON.
+pub(super) const ROLES: &str = "flotilla.follow-roles";
+
 /// The annotation of a manifest that came from an upstream: `true`, or [`UNKNOWN`].
 pub(super) const FETCHED: &str = "flotilla.fetched";
 

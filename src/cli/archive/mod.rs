@@ -14,6 +14,7 @@ mod listing;
 mod missing;
 mod other_registry;
 mod prune;
+mod roles;
 mod store;
 mod verify;
 

@@ -62,7 +62,7 @@ impl Observer {
         let mut voters = 0;
         for (node, status) in self.registry.nodes().iter().zip(self.statuses().await) {
             let status = status?;
-            ensure!(status.verdict == Verdict::Healthy, "{} reports: {}", node.name, status.summary());
+            ensure!(status.own_verdict() == Verdict::Healthy, "{} reports: {}", node.name, status.summary());
             voters = status.nodes.iter().filter(|member| member.role != Role::Learner).count();
             ensure!(voters >= wanted, "{} reports {voters} voters instead of {wanted}", node.name);
         }

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::fixture::{RUNTIME, SOON, command, on_cluster_with, succeeds, want};
+use crate::second_site::{catch_up, follow, on_sites};
 
 const KEY: &str = "whsec_MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
 
@@ -128,6 +129,30 @@ async fn status_shows(cluster: &Cluster, words: &str) -> Result<String> {
         Ok(said)
     })
     .await
+}
+
+#[test]
+fn a_follower_announces_copies_with_their_ids_and_not_what_it_first_finds() -> Result<()> {
+    let receiver = Receiver::start()?;
+    on_sites(async |source, follower| {
+        let (there, here) = (source.client(), follower.client());
+        push(&there, "app", "old").await?;
+        there.apply(&receiver.hook("source", "")).await?;
+        here.apply(&[receiver.hook("copies", ""), receiver.hook("own", "copies: false")].concat()).await?;
+        follow(follower, source, "").await?;
+        catch_up(follower, &there).await?;
+        push(&there, "app", "new").await?;
+        for path in ["source", "copies"] {
+            ensure!(receiver.events_up_to(path, "tag.put app:new").await?.len() == 1);
+        }
+        let first_id = |path| receiver.each(path, |one| one.body["id"].clone()).remove(0);
+        ensure!(first_id("source") == first_id("copies"));
+
+        succeeds(follower, &["follow", "take-over", "--yes"]).await?;
+        push(&here, "app", "own").await?;
+        ensure!(receiver.events_up_to("own", "tag.put app:own").await?.len() == 1);
+        Ok(())
+    })
 }
 
 #[test]

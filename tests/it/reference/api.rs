@@ -33,7 +33,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Admission and blocks", &["admission", "blocks", "running", "clusters"]),
     ("Retention and garbage collection", &["retention", "gc"]),
     ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
-    ("Other sites", &["follows", "source"]),
+    ("Other sites", &["follows", "follow-roles", "secret-files", "source"]),
     ("Probes and metrics", &["startupz", "healthz", "readyz", "metrics"]),
 ];
 

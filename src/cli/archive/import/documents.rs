@@ -13,9 +13,9 @@ use super::options::Import;
 use crate::api::blocks::BlockedTags;
 use crate::api::documents::DocumentChanges;
 use crate::cli::api::Failure;
-use crate::cli::archive::ended;
 use crate::cli::archive::layout::{BLOCKED_TAGS, Descriptor, Destination};
 use crate::cli::archive::store::Archive;
+use crate::cli::archive::{ended, roles};
 use crate::cli::block;
 use crate::cli::documents::{reviving, tell_warnings};
 use crate::cli::output::{complain, counted, say};
@@ -77,6 +77,7 @@ impl Import {
                 ended::outdated_accounts(&self.node, &records, &others).await.context("cannot read the accounts")?;
         }
         ended::restore(&self.node, records).await.context("cannot restore the revocations")?;
+        roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
         if !others.is_empty() {
             let text = join(others.into_iter().map(|document| document.text));
             let fill = |request: RequestBuilder| reviving(request.body(text), self.revive_secrets);

@@ -1,5 +1,8 @@
 //! `flotilla follow`: where a second site is, and switching between two sites.
 
+mod check;
+mod text;
+
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -8,16 +11,15 @@ use reqwest::Method;
 
 use super::api::{self, Failure, Query};
 use super::image_names::if_earlier_release;
-use super::output::{counted, say, say_answer, table};
+use super::output::{say, say_answer};
 use super::{confirm, input};
 use crate::api::follows::FollowList;
 use crate::follow::{FollowState, FollowStatus, OnlyHere};
-use crate::image::ShortDigest;
+use check::CheckSites;
+pub(super) use text::overview;
+use text::{NO_DOCUMENT, completeness, losses, sites, taken_over, what_is_here};
 
 const PATH: &str = "/api/v1/follows";
-
-const NO_DOCUMENT: &str =
-    "This site does not follow another one: apply a document with `kind: follow`. To switch sites, each needs one";
 
 /// How often `wait` asks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -25,8 +27,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// See how far this site has followed another one, and switch between the two
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum SiteCommand {
-    /// Print the state, the revision and the lag of each `follow` document
+    /// Print the state, the revision and the lag of each `follow` document, and of each site that follows this one
     Status(Query),
+    Check(CheckSites),
     Wait(WaitForRevision),
     /// Swap roles with the site that follows this one. Pushes pause briefly, and nothing is lost
     HandOver(OtherSite),
@@ -59,7 +62,8 @@ pub(super) struct WaitForRevision {
     site: OtherSite,
 }
 
-/// Stop following a site that is lost, and take pushes here. Prints up to which revision everything has arrived
+/// Stop following a site that is lost, and take pushes here. Prints up to when everything has arrived, and what is known to be
+/// missing
 #[derive(Debug, clap::Args)]
 pub(super) struct TakeOver {
     /// Do not ask for confirmation
@@ -82,6 +86,10 @@ pub(super) struct Resume {
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
 
+    /// Follow even if this site has led later than the other one
+    #[arg(long)]
+    force: bool,
+
     #[command(flatten)]
     site: OtherSite,
 }
@@ -89,10 +97,9 @@ pub(super) struct Resume {
 impl SiteCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let done = api::run(async {
-            match self {
-                Self::Status(query) => {
-                    query.print(Method::GET, PATH, |list: &FollowList| overview(&list.follows)).await.map(drop)
-                }
+            let done = match self {
+                Self::Status(query) => query.print(Method::GET, PATH, sites).await.map(drop),
+                Self::Check(check) => return check.run().await,
                 Self::Wait(wait) => wait.run().await,
                 Self::HandOver(site) => {
                     let path = format!("{PATH}/{}/hand-over", site.current().await?.name);
@@ -103,9 +110,10 @@ impl SiteCommand {
                 }
                 Self::TakeOver(take_over) => take_over.run().await,
                 Self::Resume(resume) => resume.run().await,
-            }
+            };
+            done.map(|()| ExitCode::SUCCESS)
         });
-        done.map(|()| ExitCode::SUCCESS).map_err(if_earlier_release)
+        done.map_err(if_earlier_release)
     }
 }
 
@@ -174,12 +182,14 @@ impl TakeOver {
             );
         }
         if !self.yes && before.state != FollowState::Leading {
-            say(completeness(&before));
+            say_answer(&before, false, what_is_here)?;
             confirmed("Stop following, and take pushes here?").await?;
         }
-        let text = |status: &FollowStatus| {
-            let contact = status.last_contact.as_ref().map(|time| format!(" It last answered at about {time}."));
-            format!("This site takes pushes now. {}{}", completeness(status), contact.unwrap_or_default())
+        let text = |status: &FollowStatus| match before.state {
+            FollowState::Leading => {
+                "This site already takes pushes. If the other one does too, it now gives way.".to_owned()
+            }
+            _ => taken_over(status),
         };
         self.site.query.print(Method::POST, &format!("{PATH}/{}/take-over", before.name), text).await.map(drop)
     }
@@ -187,8 +197,9 @@ impl TakeOver {
 
 impl Resume {
     async fn run(self) -> anyhow::Result<()> {
-        let (name, query) = (self.site.current().await?.name, &self.site.query);
-        let path = |is_dry_run: bool| format!("{PATH}/{name}/resume?dry_run={is_dry_run}");
+        let name = self.site.current().await?.name;
+        let query = &self.site.query;
+        let path = |is_dry_run: bool| format!("{PATH}/{name}/resume?dry_run={is_dry_run}&force={}", self.force);
         if self.dry_run {
             return query.print(Method::POST, &path(true), losses).await.map(drop);
         }
@@ -219,49 +230,4 @@ async fn confirmed(question: &'static str) -> anyhow::Result<()> {
         "Nothing was changed"
     );
     Ok(())
-}
-
-/// A table of all `follow` documents.
-pub(super) fn overview(follows: &[FollowStatus]) -> String {
-    let mut table = table(["follow", "state", "revision", "lag", ""]);
-    table.add_rows(follows.iter().map(FollowStatus::cells));
-    let stopped = follows.iter().filter(|status| status.state == FollowState::Stopped);
-    let notes = String::from_iter(
-        stopped.map(|status| format!("\n{} docs/second-site.md says how to continue.", completeness(status))),
-    );
-    if table.is_empty() { format!("{NO_DOCUMENT}.") } else { format!("{}{notes}", table.trim_fmt()) }
-}
-
-fn completeness(status: &FollowStatus) -> String {
-    match status.complete_revision {
-        Some(revision) => format!("Everything from {} up to its revision {revision} is here.", status.name),
-        None => format!("No revision of {} is known to be complete here.", status.name),
-    }
-}
-
-fn losses(found: &OnlyHere) -> String {
-    let (manifests, tags): (Vec<_>, Vec<_>) = found.images.iter().partition(|image| image.name.contains('@'));
-    let mut table = table(["tag", "here", "at the other site"]);
-    for tag in &tags {
-        table.add_row([
-            tag.name.clone(),
-            ShortDigest::text_of(&tag.digest),
-            tag.at_source.as_ref().map_or("missing".to_owned(), ShortDigest::text_of),
-        ]);
-    }
-    let mut lines = Vec::from_iter((!tags.is_empty()).then(|| table.trim_fmt()));
-    let least = if found.total > found.images.len() as u64 { "at least " } else { "" };
-    lines.push(match found.total {
-        0 => "The other site has every tag and manifest of this one.".to_owned(),
-        _ => format!(
-            "Only this site has {least}{} and {}; --json lists all. Following moves them into the history.",
-            counted(tags.len(), "tag"),
-            counted(manifests.len(), "manifest")
-        ),
-    });
-    lines.extend(
-        (!found.documents.is_empty())
-            .then(|| format!("Only this site has these documents, which stay: {}.", found.documents.join(", "))),
-    );
-    lines.join("\n")
 }

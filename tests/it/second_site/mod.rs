@@ -1,4 +1,7 @@
-//! A cluster that follows another one. `chaos-tests second-site` has the bad link and the failing leaders.
+//! A cluster that follows another one. `chaos-tests second-site` has the bad link and the failing leaders, and
+//! `chaos-tests two-sites` the combinations of faults.
+
+mod bad_days;
 
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
@@ -16,7 +19,7 @@ fn single() -> Options {
     Options { nodes: 1, ..Options::default() }
 }
 
-fn on_sites(test: impl AsyncFnOnce(&Cluster, &Cluster) -> Result<()>) -> Result<()> {
+pub(crate) fn on_sites(test: impl AsyncFnOnce(&Cluster, &Cluster) -> Result<()>) -> Result<()> {
     on_sites_with(single(), test)
 }
 
@@ -27,7 +30,7 @@ fn on_sites_with(source: Options, test: impl AsyncFnOnce(&Cluster, &Cluster) -> 
     })
 }
 
-async fn follow(follower: &Cluster, source: &Cluster, more: &str) -> Result<()> {
+pub(crate) async fn follow(follower: &Cluster, source: &Cluster, more: &str) -> Result<()> {
     follower.client().apply(&format!("kind: follow\nname: other\nurls: {:?}\n{more}", source.urls())).await?;
     Ok(())
 }
@@ -41,7 +44,7 @@ async fn status_when(site: &Cluster, holds: impl Fn(&Value) -> bool) -> Result<V
     .await
 }
 
-async fn catch_up(follower: &Cluster, source: &Client) -> Result<()> {
+pub(crate) async fn catch_up(follower: &Cluster, source: &Client) -> Result<()> {
     let reply = source.get("/api/v1/follows").await?;
     let revision = reply.header("flotilla-revision").context("a revision")?;
     succeeds(follower, &["follow", "wait", "--revision", revision, "--timeout", "60s"]).await.map(drop)
@@ -83,8 +86,7 @@ fn transactions_stay_atomic_and_an_erased_repository_stays_in_the_history() -> R
         catch_up(follower, &there).await?;
         here.manifest(APP, "v1").await?.expect(&[404])?;
         succeeds(follower, &["follow", "take-over", "--yes"]).await?;
-        let revision = history(follower, "v1").await?[1]["revision"].to_string();
-        succeeds(follower, &["tag", "rollback", "team/app:v1", "--to", &revision]).await?;
+        succeeds(follower, &["repository", "restore", APP]).await?;
         Ok(here.verify(&first).await?)
     })
 }
@@ -122,9 +124,8 @@ fn what_runs_at_the_follower_stays_available_by_digest() -> Result<()> {
         here.apply("{kind: cluster, name: v1}").await?;
         follow(follower, source, "").await?;
         catch_up(follower, &there).await?;
+        reporters::report(&here, &here.get(reporters::PATH).await?.json(), "uid", &[&runs.digest], 200).await?;
         succeeds(source, &["repository", "delete", APP, "--yes"]).await?;
-        catch_up(follower, &there).await?;
-        here.manifest(APP, "runs").await?.expect(&[404])?;
         let report_until_gone = async |running: &[&str], gone: &Image| {
             until_ok(SOON, "the unused image is deleted", async || {
                 reporters::report(&here, &here.get(reporters::PATH).await?.json(), "uid", running, 200).await?;
@@ -133,6 +134,9 @@ fn what_runs_at_the_follower_stays_available_by_digest() -> Result<()> {
             .await
         };
         report_until_gone(&[&runs.digest], &idle).await?;
+        catch_up(follower, &there).await?;
+        here.manifest(APP, "runs").await?.expect(&[404])?;
+        here.get(&format!("/v2/{APP}/blobs/{}", sha256(&idle.blobs[1]))).await?.expect(&[404])?;
         here.pull_manifest(APP, &runs.digest, &runs.digest).await?;
         here.pull_blob(APP, &sha256(&runs.blobs[1])).await?;
         report_until_gone(&[], &runs).await.map(drop)
@@ -205,7 +209,7 @@ fn a_lost_permission_stops_it_and_accounts_need_their_own() -> Result<()> {
 }
 
 #[test]
-fn an_erased_image_does_not_stall_it_but_its_own_rules_do_visibly() -> Result<()> {
+fn neither_an_erased_image_nor_a_quota_stalls_it_and_an_immutable_tag_is_a_question() -> Result<()> {
     on_sites(async |source, follower| {
         let (there, here) = (source.client(), follower.client());
         let (_, first) = push_small(source, APP, "v1").await?;
@@ -218,11 +222,11 @@ fn an_erased_image_does_not_stall_it_but_its_own_rules_do_visibly() -> Result<()
         succeeds(source, &["repository", "delete", "gone", "--erase", "--yes"]).await?;
         let second = there.push(APP, "v1", &Image::random(&mut rand::rng(), &[3 << 20]), Way::Put).await?;
         follower.node(0).restart()?;
-        for (obstacle, document) in [("quota", "retention"), ("releases", "settings")] {
-            status_when(follower, |status| status["error"].to_string().contains(obstacle)).await?;
-            here.verify(&first).await?;
-            here.delete(&format!("/api/v1/documents/{document}/default")).await?.expect(&[200])?;
-        }
+        let status = status_when(follower, |status| status["state"] == "stopped").await?;
+        ensure!(status["error"].to_string().contains("rule 'releases'"), "{status}");
+        here.verify(&first).await?;
+        let said = succeeds(follower, &["follow", "resume", "--yes"]).await?;
+        ensure!(said.contains("immutable here"), "{said}");
         catch_up(follower, &there).await?;
         Ok(here.verify(&second).await?)
     })

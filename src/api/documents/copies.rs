@@ -1,0 +1,124 @@
+//! Changes to accounts that are copies of those at another site. Apply refuses them, but a secret can always be ended (I41).
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::follow::is_account_document;
+use flotilla_raft::secrets::{Fingerprint, SecretIndex as _};
+use flotilla_raft::{DocumentName, Refusal, Registry, WholeState as _, level};
+use flotilla_storage::StorageError;
+
+use super::{ChangedDocument, DocumentResult};
+use crate::documents::Document;
+use crate::documents::account::{Robot, is_account};
+use crate::documents::source::without_source;
+use crate::http::error::{HttpError, blocking_http};
+use crate::node::Node;
+
+/// What a request does about a copy that it would change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CopyHandling {
+    /// It is left alone with a warning, because the same run from Git reaches the other site as well.
+    Skip,
+    /// The secrets that it would lose end. Other changes are left out with a warning.
+    EndOrSkip,
+    /// The secrets that it would lose end. Other changes are refused.
+    EndOrRefuse,
+}
+
+/// The part of a request that concerns copies.
+#[derive(Default)]
+pub(super) struct CopyChanges {
+    /// What the client is told about each.
+    pub(super) results: Vec<ChangedDocument>,
+    /// The secrets that have to end.
+    pub(super) ended: Vec<Fingerprint>,
+}
+
+impl CopyChanges {
+    /// Takes the copies out of a request.
+    ///
+    /// # Errors
+    /// 403 if a change is refused.
+    pub(super) async fn take(
+        node: &Node,
+        put: &mut Vec<Document>,
+        deleted: &mut Vec<DocumentName>,
+        handling: CopyHandling,
+    ) -> Result<Self, HttpError> {
+        let mut names = put.iter().map(|document| &document.name).chain(deleted.iter());
+        if node.consensus.level() < level::SITES || !names.any(is_account_document) {
+            return Ok(Self::default());
+        }
+        let follows = node.follows.clone();
+        let mut copies = blocking_http(move || follows.copies()).await?;
+        copies.retain(|name, _| is_account_document(name));
+        let put_copies = put.extract_if(.., |document| copies.contains_key(&document.name));
+        let mut changes = BTreeMap::from_iter(put_copies.map(|document| (document.name, Some(document.text))));
+        changes.extend(deleted.extract_if(.., |name| copies.contains_key(name)).map(|name| (name, None)));
+        let registry = node.consensus.registry().clone();
+        blocking_http(move || {
+            let mut found = Self::default();
+            for (name, follow) in copies {
+                if let Some(text) = changes.remove(&name) {
+                    found.add(&registry, name, follow, text, handling)?;
+                }
+            }
+            Ok::<_, HttpError>(found)
+        })
+        .await
+    }
+
+    /// Decides about a new text for a copy, or its deletion. Blocks.
+    fn add(
+        &mut self,
+        registry: &Registry,
+        name: DocumentName,
+        follow: DocumentName,
+        text: Option<String>,
+        handling: CopyHandling,
+    ) -> Result<(), HttpError> {
+        let stored = registry.document_at(&name, u64::MAX)?;
+        let (revision, current) = stored.map_or((0, None), |(revision, version)| (revision, version.text));
+        let bare = |text: &Option<String>| text.as_deref().map(|text| without_source(text).trim().to_owned());
+        if bare(&text) == bare(&current) {
+            self.results.push(ChangedDocument::new(name, revision, DocumentResult::Unchanged));
+            return Ok(());
+        }
+        let lost = match handling {
+            CopyHandling::Skip => Vec::new(),
+            _ => lost_secrets(registry, &name, current.as_deref(), text.as_deref())?,
+        };
+        if lost.is_empty() && handling == CopyHandling::EndOrRefuse {
+            return Err(Refusal::DocumentCopied { name, follow }.into());
+        }
+        let effect = match name.kind() {
+            _ if lost.is_empty() => "it is left alone",
+            "user" => "the password has ended, and no longer works; the document stays",
+            _ if text.is_some() => "the tokens that were left out have ended, and no longer work; the document stays",
+            _ => "its tokens have ended, and no longer work; the document stays",
+        };
+        let mut result = ChangedDocument::new(name, revision, DocumentResult::Skipped);
+        result.warnings.push(format!("{effect}, because {follow} copies it from another site: change it there"));
+        self.results.push(result);
+        self.ended.extend(lost);
+        Ok(())
+    }
+}
+
+/// The secrets that an account would lose, if a change does nothing else. Blocks.
+fn lost_secrets(
+    registry: &Registry,
+    name: &DocumentName,
+    current: Option<&str>,
+    text: Option<&str>,
+) -> Result<Vec<Fingerprint>, StorageError> {
+    let mut lost = if is_account(name) { registry.held_by(name)? } else { Vec::new() };
+    if let Some(text) = text {
+        let (Ok(new), Some(Ok(old))) = (Robot::parse(text), current.map(Robot::parse)) else { return Ok(Vec::new()) };
+        if new.groups != old.groups || !new.tokens.iter().all(|token| old.tokens.contains(token)) {
+            return Ok(Vec::new());
+        }
+        lost.retain(|secret| !new.secrets().contains(secret));
+    }
+    Ok(lost.iter().map(|secret| secret.named).collect())
+}

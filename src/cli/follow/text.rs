@@ -1,0 +1,142 @@
+//! What `flotilla follow` prints for people.
+
+use std::time::Duration;
+
+use crate::api::follows::FollowList;
+use crate::cli::output::{counted, table};
+use crate::follow::{FollowState, FollowStatus, OnlyHere};
+use crate::image::ShortDigest;
+use crate::reporters::followers::FollowerStatus;
+use crate::timestamp::duration;
+
+pub(super) const NO_DOCUMENT: &str =
+    "This site does not follow another one: apply a document with `kind: follow`. To switch sites, each needs one";
+
+/// The sites that this one follows, and those that follow it.
+pub(super) fn sites(list: &FollowList) -> String {
+    match (&list.follows[..], &list.followers[..]) {
+        (follows, []) => overview(follows),
+        ([], others) => followers(others),
+        (follows, others) => format!("{}\n\n{}", overview(follows), followers(others)),
+    }
+}
+
+/// A table of all `follow` documents.
+pub(in crate::cli) fn overview(follows: &[FollowStatus]) -> String {
+    if follows.is_empty() {
+        return format!("{NO_DOCUMENT}.");
+    }
+    let mut table = table(["follow", "state", "revision", "lag", ""]);
+    table.add_rows(follows.iter().map(FollowStatus::cells));
+    let mut lines = vec![table.trim_fmt()];
+    for status in follows {
+        let name = &status.name;
+        if let Some(switch) = &status.switch {
+            lines.push(format!("{name}: {switch}."));
+        }
+        if status.takes_pushes && status.state != FollowState::Leading {
+            lines.push(format!("{name}: this site takes pushes until the comparison is accepted."));
+        }
+        if status.upgrade_pending {
+            lines.push(format!("{name}: the rules of release 0.14 apply until the upgrade is complete at both sites."));
+        }
+        if status.state == FollowState::Stopped {
+            lines.push(format!("{} docs/second-site.md says how to continue.", completeness(status)));
+        }
+    }
+    lines.join("\n")
+}
+
+fn followers(followers: &[FollowerStatus]) -> String {
+    let mut table = table(["follower", "repositories", "revision", "lag", ""]);
+    for follower in followers {
+        let lag = duration(Duration::from_secs(follower.lag_seconds));
+        let note = match follower {
+            FollowerStatus { silent: true, last_contact, .. } => format!("silent since {last_contact}"),
+            FollowerStatus { upgrade_pending: true, .. } => {
+                "by the rules of release 0.14, it reports nothing".to_owned()
+            }
+            FollowerStatus { revision: None, .. } => "comparing, or stopped: see its own status".to_owned(),
+            _ => String::new(),
+        };
+        table.add_row([
+            follower.name(),
+            follower.repositories.join(", "),
+            follower.revision.map_or("-".to_owned(), |revision| revision.to_string()),
+            if follower.lag_seconds > 0 { lag } else { "none".to_owned() },
+            note,
+        ]);
+    }
+    table.trim_fmt()
+}
+
+/// Up to which revision of the other site everything has arrived.
+pub(super) fn completeness(status: &FollowStatus) -> String {
+    match status.complete_revision {
+        Some(revision) => format!("Everything from {} up to its revision {revision} is here.", status.name),
+        None => format!("No revision of {} is known to be complete here.", status.name),
+    }
+}
+
+/// What somebody who takes over has to push again.
+pub(super) fn what_is_here(status: &FollowStatus) -> String {
+    let mut sentences = vec![completeness(status)];
+    if let Some(time) = &status.last_contact {
+        sentences.push(format!("It last answered at about {time}."));
+    }
+    let mut lines = vec![sentences.join(" ")];
+    if let Some(time) = &status.complete_until {
+        lines.push(format!("Whatever was pushed there after {time} may be missing."));
+    }
+    if status.missing_total > 0 {
+        let more = if status.missing_total > status.missing_tags.len() as u64 { ", …" } else { "" };
+        let count = counted(status.missing_total as usize, "tag");
+        lines.push(format!("Known to be missing: {count} ({}{more}).", status.missing_tags.join(", ")));
+    }
+    lines.join("\n")
+}
+
+/// The result of a take-over.
+pub(super) fn taken_over(status: &FollowStatus) -> String {
+    format!("This site takes pushes now. {}", what_is_here(status))
+}
+
+/// What following the other site would change.
+pub(super) fn losses(found: &OnlyHere) -> String {
+    let (manifests, tags): (Vec<_>, Vec<_>) = found.images.iter().partition(|image| image.name.contains('@'));
+    let mut lines = Vec::new();
+    if !tags.is_empty() {
+        let mut table = table(["tag", "here", "at the other site", ""]);
+        for tag in &tags {
+            let mut notes = Vec::new();
+            if tag.is_outdated {
+                notes.push("it had this image, and has changed the tag since".to_owned());
+            }
+            if let Some(rule) = &tag.immutable {
+                notes.push(format!("immutable here (rule '{rule}'), and changed all the same"));
+            }
+            let at_source = tag.at_source.as_ref().map_or("missing".to_owned(), ShortDigest::text_of);
+            table.add_row([tag.name.clone(), ShortDigest::text_of(&tag.digest), at_source, notes.join("; ")]);
+        }
+        lines.push(table.trim_fmt());
+    }
+    let least = if found.total > found.images.len() as u64 { "at least " } else { "" };
+    lines.push(match found.total {
+        0 => "The other site has every tag and manifest of this one.".to_owned(),
+        _ => format!(
+            "Only this site has {least}{} and {}; --json lists all. Following moves them into the history.",
+            counted(tags.len(), "tag"),
+            counted(manifests.len(), "manifest")
+        ),
+    });
+    for (names, text) in [
+        (&found.replaced_documents, "These documents differ, and are replaced by those of the other site"),
+        (&found.deleted_documents, "The other site has deleted these documents, and so will this one"),
+        (&found.documents, "Only this site has these documents, which stay"),
+    ] {
+        if !names.is_empty() {
+            lines.push(format!("{text}: {}.", names.join(", ")));
+        }
+    }
+    lines.join("\n")
+}
