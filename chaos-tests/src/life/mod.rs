@@ -18,6 +18,7 @@ mod probes;
 mod remote;
 mod rules;
 mod shrink;
+mod sites;
 mod stand_ins;
 mod standby;
 mod steps;
@@ -34,6 +35,7 @@ use futures::{StreamExt as _, stream};
 use observed::Life;
 use operation::Operation;
 use rules::Rule;
+pub use sites::{TwoSitesOptions, two_sites};
 
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]

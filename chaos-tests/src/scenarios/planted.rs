@@ -10,8 +10,11 @@ use crate::cluster::binary;
 /// Generated sequences, without the kept ones. The search ends at the first failure.
 const LIFE: &[&str] = &["life", "--minutes", "15", "--jobs", "3", "--shrink-seconds", "0"];
 
+/// The same for two sites.
+const SITES: &[&str] = &["two-sites", "--minutes", "10", "--jobs", "4", "--shrink-seconds", "0"];
+
 /// Each bug, the scenario that finds it, and what that must complain about: one of these.
-const BUGS: [(&str, &[&str], &[&str]); 12] = [
+const BUGS: [(&str, &[&str], &[&str]); 17] = [
     ("AcknowledgeBeforeSync", &["crash", "--times", "3"], &["the end of the log is missing"]),
     ("ReadWithoutBarrier", &["run", "--minutes", "3"], &["stale read"]),
     ("ServeUnverified", &["damage"], &["wrong bytes"]),
@@ -24,6 +27,11 @@ const BUGS: [(&str, &[&str], &[&str]); 12] = [
     ("SkipConfigOfSignature", LIFE, &["all or a part of", "a backup must restore everything"]),
     ("IgnoreTagBeforeDigest", LIFE, &["without any of [Sig, Bundle]"]),
     ("ImportReplacesBlocks", LIFE, &["blocked manifests: "]),
+    ("TakeOverKeepsNumber", SITES, &["the site that has just taken over must lead"]),
+    ("IgnoreEndedSecrets", SITES, &["a token that has ended must not work again"]),
+    ("ServeDeletedLayers", SITES, &["what the source has deleted must not be served"]),
+    ("QuotaStopsCopies", SITES, &["quota"]),
+    ("IgnoreFollowerReports", SITES, &["retention must spare what runs at a follower"]),
 ];
 
 /// A part of the bugs, by the scenarios that find them.
@@ -33,13 +41,19 @@ pub enum PlantedPart {
     Faults,
     /// Those that the life of images finds.
     Life,
+    /// Those that the life of two sites finds.
+    Sites,
 }
 
 /// `program` was built with `--features planted-bugs`.
 pub async fn planted(program: &Path, only: Option<PlantedPart>, seed: u64) -> anyhow::Result<()> {
     let mut missed = Vec::new();
     for (bug, scenario, complaints) in BUGS {
-        let part = if scenario == LIFE { PlantedPart::Life } else { PlantedPart::Faults };
+        let part = match scenario {
+            LIFE => PlantedPart::Life,
+            SITES => PlantedPart::Sites,
+            _ => PlantedPart::Faults,
+        };
         if only.is_some_and(|only| only != part) {
             continue;
         }

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 use tokio::process::Command;
 
-use super::position::{FOLLOWED, PATIENCE, caught_up, differences, reported, tags_at};
+use super::position::{FOLLOWED, PATIENCE, caught_up, differences, reaches_state, reported, tags_at};
 use crate::checkers::none_of;
 use crate::client::{Client, Pushed, RequestError, Way};
 use crate::cluster::{Cluster, Options, binary};
@@ -92,12 +92,12 @@ impl<'a> RunbookReader<'a> {
             });
             fs::write(self.folder.join(format!("follow-{name}.yaml")), document.to_string())?;
         }
-        self.a.cluster.client().logged_in("alice", &self.password).apply(ACCESS).await?;
+        self.a.administrator(&self.password).apply(ACCESS).await?;
         let first = self.a.push("live").await?;
         // B has no accounts yet.
         let secret = format!("--secret-file '{}'", self.b.cluster.secret_file().display());
         self.shell(&format!("unset FLOTILLA_USER; flotilla apply -f follow-site-a.yaml --url $B {secret}")).await?;
-        let administrator = self.b.cluster.client().logged_in("alice", &self.password);
+        let administrator = self.b.administrator(&self.password);
         self.shell(&format!("unset FLOTILLA_USER; flotilla follow wait --url $B {secret}")).await?;
         until_ok(PATIENCE, "the accounts of A work at B", async || {
             administrator.verify(&first).await?;
@@ -109,7 +109,14 @@ impl<'a> RunbookReader<'a> {
     async fn prepare(&mut self) -> Result<()> {
         self.next("apply").await?;
         mentions(&self.next("follow status").await?, &["site-b", "leading"])?;
-        self.a.leads(&self.b, "prepared").await
+        self.a.leads(&self.b, "prepared").await?;
+
+        let policy = "{kind: settings, history: 9d}";
+        self.a.administrator(&self.password).apply(policy).await?;
+        let output = self.shell("! flotilla follow check --url $B").await?;
+        mentions(&output, &["settings/default only exists at the other site"])?;
+        self.b.administrator(&self.password).apply(policy).await?;
+        mentions(&self.next("follow check").await?, &["could take over now"])
     }
 
     async fn switch_as_planned(&mut self) -> Result<()> {
@@ -135,10 +142,10 @@ impl<'a> RunbookReader<'a> {
         self.a.cluster.node(0).kill();
         self.b.restart().await?;
 
-        let output = self.next("follow take-over").await?;
+        let output = self.next_confirmed("follow take-over").await?;
         let is_named = (copied..missed).any(|revision| output.contains(&format!("revision {revision} ")));
         ensure!(is_named, "B has revision {copied} and lacks {missed}, but prints: {output}");
-        mentions(&output, &["last answered"])?;
+        mentions(&output, &["last answered", "may be missing"])?;
         none_of("tag that the take-over has changed", &differences(&tags, &tags_at(&self.b.client, None).await?))?;
         self.b.push("taken-over").await?;
         Ok(stranded)
@@ -159,18 +166,27 @@ impl<'a> RunbookReader<'a> {
 
     async fn bring_a_back(&mut self, stranded: &[Pushed]) -> Result<()> {
         self.a.restart().await?;
-        self.a.takes_pushes("stray").await?;
-        let kept = tags_at(&self.b.client, None).await?;
-        let only_at_a = ["prod/app:stranded", "prod/app:live", "prod/app:stray", "robot/latecomer"];
+        reaches_state(&self.a.client, "stopped").await?;
+        ensure!(self.a.push("stray").await.is_err_and(|error| error.status() == Some(403)));
+        for (site, words) in [("$A", "the other site took over at"), ("$B", "this site took over at")] {
+            mentions(&self.shell(&format!("flotilla follow status --url {site}")).await?, &[words, "user:alice"])?;
+        }
+        mentions(&self.shell("! flotilla follow resume --yes --url $B").await?, &["this site took over"])?;
+        let only_at_a = ["prod/app:stranded", "prod/app:live", "robot/latecomer"];
         let output = self.next("follow resume --dry-run").await?;
         mentions(&output, &only_at_a)?;
         ensure!(!output.contains("prod/app:prepared"), "it lists a tag that both sites have: {output}");
         for pushed in stranded {
             self.a.client.verify(pushed).await?;
         }
-        self.a.takes_pushes("stray").await?;
 
-        mentions(&self.next("follow resume --yes").await?, &only_at_a)?;
+        let mut kept = tags_at(&self.b.client, None).await?;
+        self.next("export").await?;
+        self.next("import").await?;
+        kept.insert((REPOSITORY.to_owned(), "stranded".to_owned()), stranded[0].digest.clone());
+        none_of("tag that differs after the rescue", &differences(&kept, &tags_at(&self.b.client, None).await?))?;
+
+        mentions(&self.next_confirmed("follow resume").await?, &only_at_a[1..])?;
         self.next("follow wait").await?;
         none_of("tag that differs after the wait", &differences(&kept, &tags_at(&self.a.client, None).await?))?;
         self.b.leads(&self.a, "returned").await?;
@@ -179,7 +195,7 @@ impl<'a> RunbookReader<'a> {
 
     async fn roll_back(&self, stranded: &[Pushed]) -> Result<()> {
         self.shell("flotilla follow hand-over --url $B").await?;
-        for pushed in stranded {
+        for pushed in &stranded[1..] {
             let name = format!("{REPOSITORY}:{}", pushed.tag);
             let short_digest = format!("{:.8}", pushed.digest.trim_start_matches("sha256:"));
             mentions(&self.shell(&format!("flotilla tag history {name} --url $A")).await?, &[&short_digest])?;
@@ -193,9 +209,21 @@ impl<'a> RunbookReader<'a> {
 
     /// Runs the next command of the page, which must have these words.
     async fn next(&mut self, words: &str) -> Result<String> {
+        let line = self.next_line(words)?;
+        self.shell(&line).await
+    }
+
+    /// The same for a command that asks first. Nobody can answer here, so it must fail as it is written.
+    async fn next_confirmed(&mut self, words: &str) -> Result<String> {
+        let line = self.next_line(words)?;
+        mentions(&self.shell(&format!("! {line}")).await?, &["Nothing was changed"])?;
+        self.shell(&format!("{line} --yes")).await
+    }
+
+    fn next_line(&mut self, words: &str) -> Result<String> {
         let line = self.commands.pop_front().with_context(|| format!("the page lacks `flotilla {words}`"))?;
         ensure!(line.contains(words), "expected `flotilla {words}`, but the page has `{line}`");
-        self.shell(&line).await
+        Ok(line)
     }
 
     async fn shell(&self, line: &str) -> Result<String> {
@@ -213,6 +241,10 @@ impl<'a> RunbookReader<'a> {
 }
 
 impl RunbookSite<'_> {
+    fn administrator(&self, password: &str) -> Client {
+        self.cluster.client().logged_in("alice", password)
+    }
+
     /// Checks that a push to this site reaches the other one, which is read-only and has the same tags.
     async fn leads(&self, follower: &Self, tag: &str) -> Result<()> {
         let pushed = self.takes_pushes(tag).await?;
