@@ -48,6 +48,9 @@ pub struct Entry {
     pub seconds: Option<u64>,
     /// How often it has failed.
     pub failed_attempts: u32,
+    /// How many of these attempts had not ended in time.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub timeouts: u32,
     /// Why it is waived.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -214,7 +217,7 @@ impl Entry {
         let seeds = step.and_then(Step::seeds);
         let Some(seed) = seed else {
             ensure!(
-                seeds.is_none() || self.failed_attempts == 0,
+                seeds.is_none() || self.failed_attempts == self.timeouts,
                 "a seed of this step has failed: fix it, or name it with --seed, so that the other seeds still run"
             );
             self.result = Outcome::Waived;
@@ -268,4 +271,8 @@ fn seed_of(version: &str, step: &str) -> u32 {
 
 fn is_sentence(reason: &str) -> bool {
     reason.split_whitespace().count() >= REASON_WORDS_MIN
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }

@@ -213,7 +213,9 @@ impl<'a> Run<'a> {
         if exit == Exit::Success {
             self.unchanged_commit()?;
         }
-        self.record.entry(name)?.attempted(exit == Exit::Success, commit, took);
+        let entry = self.record.entry(name)?;
+        entry.attempted(exit == Exit::Success, commit, took);
+        entry.timeouts += u32::from(exit == Exit::TimedOut);
         save(self.checkout, &self.record)
     }
 

@@ -239,11 +239,16 @@ fn a_missing_tool_leaves_its_steps_open() -> Result<()> {
 }
 
 #[test]
-fn a_step_that_hangs_has_failed() -> Result<()> {
+fn a_search_that_hangs_has_failed_and_can_be_waived_without_a_seed() -> Result<()> {
     let repository = Repository::with(&[])?;
-    repository.change("gate/steps.toml", &format!("{}{}", HEAD.replace("60s", "1s"), running("b", "sleep 50")))?;
+    repository.change(
+        "gate/steps.toml",
+        &format!("{}{}", HEAD.replace("60s", "1s"), running("b", "sleep 50 # $SKIP --seeds 10")),
+    )?;
     ensure!(repository.gate(&["run"], 1)?.contains("had not ended"));
     assert_eq!(repository.entry("b")?.result, Outcome::Failed);
+    repository.gate(&["waive", "b", "--reason", "The machine was too slow, so only some of the seeds have run."], 0)?;
+    assert_eq!(repository.entry("b")?.result, Outcome::Waived);
     Ok(())
 }
 
