@@ -261,7 +261,8 @@ async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Resul
             "erasing a repository needs the permission admin: delete it without erasing, or ask an administrator";
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
     }
-    if erases && let Some(revision) = node.follows.erase_history(repository.name()).await? {
+    let account = client(&request)?.name().to_string();
+    if erases && let Some(revision) = node.follows.erase_history(repository.name(), &account).await? {
         node.consensus.wait_applied_everywhere(revision).await;
         let erased = RepositoryDeleted { revision, restorable_until: None, only_history: true };
         return Ok(at_revision(revision, Freshness::Current, &erased));

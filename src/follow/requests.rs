@@ -5,14 +5,14 @@ use actix_web::http::header::WARNING;
 use actix_web::http::{Method, StatusCode};
 use flotilla_raft::command::FollowAction;
 use flotilla_raft::follow::{FollowRecord, FollowRole};
-use flotilla_raft::{Outcome, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
 use super::Follows;
 use super::protocol::name_hash;
 use crate::http::checked;
-use crate::http::error::HttpError;
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::route::Route;
 
 /// A request that reads from a followed repository.
@@ -48,10 +48,23 @@ impl Follows {
     /// Erases what the source has deleted from a followed repository. Returns the revision; `None` if it is not followed.
     ///
     /// # Errors
-    /// 403 if the source has deleted nothing there, or a block keeps it; 503 without a quorum.
-    pub(crate) async fn erase_history(&self, repository: &RepositoryName) -> Result<Option<u64>, HttpError> {
+    /// 403 if the source has deleted nothing there, a block keeps it, or the `account` is a copy; 503 without a quorum.
+    pub(crate) async fn erase_history(
+        &self,
+        repository: &RepositoryName,
+        account: &str,
+    ) -> Result<Option<u64>, HttpError> {
         self.consensus.read_barrier().await?;
         let Some(record) = self.record_of(repository)?.filter(FollowRecord::knows_caches) else { return Ok(None) };
+        let this = self.clone();
+        let copies = blocking_http(move || this.copies()).await?;
+        if document_of(account).is_some_and(|document| copies.contains_key(&document)) {
+            let message = format!(
+                "{account} is an account of the other site, and one login must not erase both: use an administrator of this site, \
+                 or its cluster secret"
+            );
+            return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        }
         loop {
             let command = self.command(&record.name, record.since, FollowAction::Erase(repository.clone()));
             let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
@@ -102,5 +115,14 @@ impl Follows {
             WARNING,
             checked(format_args!("299 - \"this site is {} s behind the one that it follows\"", status.lag_seconds)),
         )
+    }
+}
+
+/// The document that lets an account log in, if it has one.
+fn document_of(account: &str) -> Option<DocumentName> {
+    let (kind, name) = account.split_once(':')?;
+    match name.split_once('/') {
+        Some((issuer, _)) if kind == "user" => format!("issuer/{issuer}").parse().ok(),
+        _ => format!("{kind}/{name}").parse().ok(),
     }
 }

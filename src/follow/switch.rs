@@ -367,6 +367,9 @@ fn check_direction(record: &FollowRecord, other: &SiteInfo, options: ResumeOptio
         record.role == FollowRole::Leading && other.terms.is_some() && record.lead().is_after(&other.lead());
     let switch = SiteSwitch::of(&record.lead(), true).filter(|_| has_led_later);
     match switch {
+        _ if other.follows_you && !other.has_same_repositories => Err(HttpError::conflict(
+            "the other site follows this one for some of these repositories: narrow `repositories` to those that it leads",
+        )),
         Some(switch) if other.follows_you => Err(HttpError::conflict(format!(
             "{switch}, and the other site follows this one or is about to. Once it does, `flotilla follow hand-over` swaps their \
              roles. To give up what was pushed here, run `flotilla follow take-over` there first"

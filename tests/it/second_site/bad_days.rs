@@ -153,6 +153,33 @@ fn a_leader_that_cannot_log_in_at_the_other_site_is_not_healthy() -> Result<()> 
 }
 
 #[test]
+fn a_copied_administrator_cannot_erase_what_the_follower_has_kept() -> Result<()> {
+    let secrets = tempfile::tempdir()?;
+    let arguments = ["--secrets-dir", secrets.path().to_str().context("a path")?];
+    let options = Options { nodes: 1, auth: true, ..Options::with_args(arguments) };
+    on_cluster_with(options.clone(), async |a| {
+        let b = &Cluster::start(options).await?;
+        let password = add(a, &["user", "add", "root", "--admin"]).await?;
+        let (there, copied) = (a.client().logged_in("root", &password), b.client().logged_in("root", &password));
+        let own = b.client().logged_in("own", &add(b, &["user", "add", "own", "--admin"]).await?);
+        std::fs::create_dir(secrets.path().join("follow"))?;
+        std::fs::write(secrets.path().join("follow/a"), format!("root:{password}"))?;
+        let pushed = there.push(APP, "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+        own.apply(&format!("{{kind: follow, name: a, urls: {:?}, credentials_file: a, accounts: true}}", a.urls()))
+            .await?;
+        until_ok(SOON, "the image arrives", async || Ok(own.verify(&pushed).await?)).await?;
+
+        let erase = format!("/api/v1/repositories/{APP}?erase=true");
+        there.delete(&erase).await?.expect(&[200])?;
+        until_ok(SOON, "the deletion arrives", async || Ok(own.manifest(APP, "v1").await?.expect(&[404])?)).await?;
+        let said = copied.delete(&erase).await?.expect(&[403])?.text();
+        ensure!(said.contains("an account of the other site"), "{said}");
+        own.delete(&erase).await?.expect(&[200])?;
+        Ok(())
+    })
+}
+
+#[test]
 fn an_undo_after_a_switch_finds_the_account_that_made_the_change() -> Result<()> {
     on_sites(async |a, b| {
         pair(a, b, "").await?;
