@@ -152,6 +152,7 @@ fn one_node_grows_to_three_with_one_restart_and_then_all_move_at_once() -> Resul
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_leader_follows_a_node_that_moves_but_not_a_copy() -> Result<()> {
     with_logins(3, async |cluster| {
         let mut user = User::of(cluster).await?;

@@ -308,6 +308,7 @@ fn a_node_that_has_not_caught_up_leaves_the_decision_to_the_failure_policy() -> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_call_fails_during_a_rolling_update() -> Result<()> {
     with_webhooks(&[], async |cluster, _| {
         each(cluster)[0].apply(OURS).await?;

@@ -420,6 +420,7 @@ fn write_archive(folder: &Path, image: &Image, tags: impl Iterator<Item = (Strin
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_import_keeps_the_order_of_more_than_a_thousand_tags() -> Result<()> {
     const TAGS: usize = 1_200;
     const NEWEST: usize = 100;

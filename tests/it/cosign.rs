@@ -31,7 +31,7 @@ const LAYOUTS: [(&str, usize, &str, &str, &str); 11] = [
 ];
 
 #[test]
-#[ignore = "needs test tools"]
+#[ignore = "slow"]
 fn pods_are_admitted_by_the_signatures_of_cosign_2_and_3_on_every_node() -> Result<()> {
     let [two, three, etcd, api_server, kubectl] =
         tools::find(["cosign2", "cosign", "etcd", "kube-apiserver", "kubectl"])?;

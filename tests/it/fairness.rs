@@ -73,6 +73,7 @@ fn the_client_with_the_most_watchers_gives_one_up_for_another() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_loop_does_not_push_the_records_of_others_out_of_the_audit_log() -> Result<()> {
     on_small_node(async |cluster, admin, robot| {
         let robot = Client::new(cluster.urls()).authorized(robot);

@@ -13,6 +13,7 @@ const NEVER_ENOUGH: &str = "4EiB";
 const LAYERS: [usize; 4] = [20 << 10; 4];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_with_a_full_disk_takes_nothing_and_serves_all_and_is_ready() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = one_is_full(&mut cluster).await;

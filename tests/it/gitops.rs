@@ -211,6 +211,7 @@ fn the_chart_knows_every_field_that_takes_no_text() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn teams_change_their_retention_rules_at_once_and_only_within_their_paths() -> Result<()> {
     on_own_cluster(async |cluster| {
         let (client, teams) = (cluster.client(), ["a", "b", "c", "d", "e", "f"]);

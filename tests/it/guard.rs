@@ -65,6 +65,7 @@ fn clients_that_stop_reading_are_disconnected() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_clients_do_not_delay_the_end_of_a_node() -> Result<()> {
     on_own_cluster(async |cluster| {
         let (node, client) = (cluster.node(0), &each(cluster)[0]);

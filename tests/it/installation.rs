@@ -41,7 +41,7 @@ async fn kubectl(kubernetes: &Kubernetes, arguments: &[&str], input: &str) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs test tools"]
+#[ignore = "slow"]
 async fn an_installation_has_one_secret_one_cluster_and_keeps_what_runs() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let mut kubernetes = Kubernetes::start(programs).await?;

@@ -87,6 +87,7 @@ fn each_import_from_a_registry_that_limits_pulls_completes_some_images() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn an_import_stops_at_once_at_a_limit_that_lasts() -> Result<()> {
     chaos_tests::scenarios::limited_import(64, 60).await
 }

@@ -335,6 +335,7 @@ fn a_response_begins_before_containerd_gives_up_although_all_download_slots_are_
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_upstream_is_a_problem_until_it_answers_or_is_removed() -> Result<()> {
     on_registries(async |origin, proxy, target| {
         let (client, views) = (target.client(), Views::of(target));

@@ -38,7 +38,7 @@ const KILL: &str = "ssh n1.registry.example.com systemctl kill --signal KILL flo
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[test]
-#[ignore = "needs test tools"]
+#[ignore = "slow"]
 fn the_page_leads_from_nothing_to_production() -> Result<()> {
     let [prometheus, _] = tools::find(["prometheus", "promtool"])?;
     tools::require(&["skopeo"])?;

@@ -92,7 +92,7 @@ fn what_is_promised_to_start_without_other_registries_starts_and_nothing_else_is
 }
 
 #[test]
-#[ignore = "needs test tools"]
+#[ignore = "slow"]
 fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Result<()> {
     let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
     let kubernetes = RUNTIME.block_on(Kubernetes::start(programs))?;

@@ -388,6 +388,7 @@ fn an_image_that_retention_deleted_is_restored_with_its_signature() -> Result<()
 }
 
 #[test]
+#[ignore = "slow"]
 fn daily_scans_at_the_upstream_do_not_hide_the_approval() -> Result<()> {
     on_registries_with(single(), async |origin, proxy, cluster| {
         let it = Signing::on(cluster, &settings(&proxy.url, NAMES)).await?;

@@ -35,7 +35,7 @@ async fn every_client_pushes_to_one_node_and_pulls_from_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs test tools"]
+#[ignore = "slow"]
 async fn every_client_logs_in_with_a_token_from_the_browser_through_a_balancer_without_affinity() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let pushed = scenarios::sign_on(async |url, name, token| {

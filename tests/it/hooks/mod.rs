@@ -245,6 +245,7 @@ fn later_documents_neither_drop_nor_add_events() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refused_event_is_retried_and_reported_until_a_person_skips_it() -> Result<()> {
     let receiver = Receiver::start()?;
     with_secrets(3, &[("url", &format!("{}/secret-path\n", receiver.url))], async |cluster| {

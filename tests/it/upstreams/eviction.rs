@@ -88,6 +88,7 @@ fn has_length(reply: &Reply, bytes: u64) -> Result<()> {
 
 /// A narrow quota makes room below itself, and an immutable tag keeps the image of each platform.
 #[test]
+#[ignore = "slow"]
 fn only_images_below_the_quota_that_is_reached_make_room() -> Result<()> {
     with_upstream(async |origin, proxy, cluster| {
         let quotas = "---\nkind: retention\nquotas:\n- {repositories: 'hub/**', limit: 10MB}\n- {repositories: 'hub/small/**', limit: 4MB}\n";

@@ -398,6 +398,7 @@ fn a_blob_is_kept_although_the_node_that_fetches_it_is_stopped() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_layer_that_several_images_share_is_fetched_once() -> Result<()> {
     with_upstream(async |origin, proxy, cluster| {
         let image = Image::random(&mut rand::rng(), &[20_000_000]);

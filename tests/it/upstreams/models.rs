@@ -88,7 +88,7 @@ async fn run(command: Command) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs test tools"]
+#[ignore = "slow"]
 fn ollama_and_oras_push_a_model_and_pull_it_through_the_cache() -> Result<()> {
     let [ollama, oras] = tools::find(["ollama", "oras"])?;
     on_registries(async |origin, proxy, cache| {
