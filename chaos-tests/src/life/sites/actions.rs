@@ -25,7 +25,7 @@ const QUOTA: &str = "{kind: retention, quotas: [{repositories: 'team/**', limit:
 const RETENTION: &str = "{kind: retention, rules: [{repositories: 'team/**', keep_newest: 1}]}";
 
 /// What a site may answer to a change: it follows, hands over, or has no room.
-const REFUSALS: [u16; 4] = [403, 413, 503, 507];
+const REFUSALS: [u16; 3] = [403, 413, 503];
 
 impl Pair {
     pub(super) async fn perform(&mut self, step: SiteStep) -> Result<()> {

@@ -112,11 +112,16 @@ impl PairedSite {
 
     /// Whether a push may begin. Unlike [`ShownRole::takes_pushes`], this is not the site's own claim.
     pub(super) async fn takes_pushes(&self) -> Result<bool> {
-        let reply = self.client.post("/v2/probe/blobs/uploads/").await?.expect(&[202, 403, 503, 507])?;
+        // A full site refuses every upload, but a deletion needs the same role.
+        if self.is_full {
+            let reply = self.client.delete("/v2/probe/manifests/missing").await?;
+            return Ok(reply.expect(&[403, 404, 503])?.status == 404);
+        }
+        let reply = self.client.post("/v2/probe/blobs/uploads/").await?.expect(&[202, 403, 503])?;
         if reply.status == 202 {
             self.client.delete(&reply.location()?).await?;
         }
-        Ok(matches!(reply.status, 202 | 507))
+        Ok(reply.status == 202)
     }
 
     pub(super) async fn accepts(&self, token: &str) -> Result<bool> {
