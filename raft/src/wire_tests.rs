@@ -501,12 +501,13 @@ fn rows_for_two_sites_keep_their_form() {
         notes,
     };
     golden("row-change-copied", Kind::Row, &(Place { revision: 4, number: 1 }, change));
-    let versions = [notes.provenance, Provenance::Compared, Provenance::FirstComparison].map(|provenance| {
+    for (name, provenance) in [
+        ("row-version-copied-0", notes.provenance),
+        ("row-version-copied-1", Provenance::Compared),
+        ("row-version-copied-2", Provenance::FirstComparison),
+    ] {
         let lineage = Lineage { provenance, ..Lineage::default() };
-        TagVersion { digest: None, time_ms: 5, actor: "alice".into(), lineage }
-    });
-    for (number, version) in versions.iter().enumerate() {
-        golden(&format!("row-version-copied-{number}"), Kind::Row, version);
+        golden(name, Kind::Row, &TagVersion { digest: None, time_ms: 5, actor: "alice".into(), lineage });
     }
     let document = DocumentVersion { text: None, time_ms: 5, actor: "alice".into(), provenance: notes.provenance };
     golden("row-document-copied", Kind::Row, &document);
