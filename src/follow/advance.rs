@@ -241,7 +241,7 @@ impl<'a> Advance<'a> {
         // Release 0.14 cannot prove its history.
         let is_proven = source.terms.as_ref().is_none_or(|terms| terms.has_your_history);
         let may_lose = record.has_consent() || (record.may_delete && is_proven);
-        if may_lose {
+        if may_lose || self.is_new_site().await? {
             self.copy_accounts().await?;
         } else if let Some(question) =
             follower.retry(FollowerTask::Applying, || account_loss(&follower.link, &follower.here, source)).await?
@@ -296,6 +296,12 @@ impl<'a> Advance<'a> {
             return Err(FollowError::Outdated("there is more to compare".to_owned()));
         }
         Ok(())
+    }
+
+    /// Whether this site has neither followed nor got any image. Its accounts were then only made to set it up.
+    async fn is_new_site(&self) -> Result<bool, FollowError> {
+        let here = self.follower.here.clone();
+        Ok(self.follower.record.position.is_none() && !blocking(move || here.has_pushes_after(0)).await??)
     }
 
     /// Applies what a comparison has found so far, because it is too much to remember.

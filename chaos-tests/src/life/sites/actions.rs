@@ -60,7 +60,7 @@ impl Pair {
             match (action, digest) {
                 (TagAction::Push, _) => self.push_to(name, tag).await?,
                 (TagAction::Untag, Some(_)) => self.delete(name, &tag.to_string()).await?,
-                (TagAction::Delete, Some(digest)) => self.delete(name, &digest).await?,
+                (TagAction::Delete, Some(digest)) => self.delete_image(name, &digest).await?,
                 _ => {}
             }
         }
@@ -87,6 +87,12 @@ impl Pair {
         Ok(())
     }
 
+    async fn delete_image(&mut self, name: SiteName, image: &str) -> Result<()> {
+        let is_source = self.steady_leader().await? == Some(name);
+        self.delete(name, image).await?;
+        if is_source { self.check_withdrawn(name, &[self.layers[image].clone()]).await } else { Ok(()) }
+    }
+
     async fn delete_repository(&mut self, options: &str) -> Result<()> {
         let leader = self.steady_leader().await?;
         let mut withdrawn = Vec::new();
@@ -104,8 +110,12 @@ impl Pair {
             }
         }
         let Some(leader) = leader else { return Ok(()) };
+        self.check_withdrawn(leader, &withdrawn).await
+    }
+
+    async fn check_withdrawn(&self, leader: SiteName, layers: &[String]) -> Result<()> {
         self.await_follower(leader).await?;
-        for layer in withdrawn {
+        for layer in layers {
             let reply = self[leader.other()].client.get(&format!("/v2/{REPOSITORY}/blobs/{layer}")).await?;
             reply.expect(&[404]).context(SiteRule::Withdrawn)?;
         }

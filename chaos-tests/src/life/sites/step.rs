@@ -153,7 +153,7 @@ fn episode(random: &mut impl Rng) -> Vec<SiteStep> {
         7 => vec![here(pick(random, &[SiteAction::Quota, SiteAction::Fill])), push(random), push(random), push(random)],
         8 => {
             let tag = pick(random, Release::ALL);
-            let action = pick(random, &[TagAction::Retain, TagAction::LoseBlob]);
+            let action = pick(random, &[TagAction::Retain, TagAction::LoseBlob, TagAction::Delete]);
             vec![settle, SiteStep::Tag(TagAction::Push, tag), SiteStep::Tag(action, tag)]
         }
         9 => vec![settle, push(random), SiteStep::Pair(PairAction::EraseRepository), push(random)],
