@@ -90,7 +90,7 @@ impl Pair {
     async fn delete_image(&mut self, name: SiteName, image: &str) -> Result<()> {
         let is_source = self.steady_leader().await? == Some(name);
         self.delete(name, image).await?;
-        if is_source { self.check_withdrawn(name, &[self.layers[image].clone()]).await } else { Ok(()) }
+        if is_source { self.check_withdrawn(name, std::slice::from_ref(&self.layers[image])).await } else { Ok(()) }
     }
 
     async fn delete_repository(&mut self, options: &str) -> Result<()> {
