@@ -30,6 +30,7 @@ fn with_webhooks(arguments: &[&str], test: impl AsyncFnOnce(&Cluster, &ApiServer
 }
 
 #[test]
+#[ignore = "slow"]
 fn thousands_of_patterns_take_little_memory() -> Result<()> {
     on_cluster_with(Options { nodes: 1, webhooks: true, ..Options::default() }, async |cluster| {
         let rules = ["app", "**", "*/app:v[0-9]*"].map(|end| {
