@@ -275,6 +275,10 @@ pub enum Command {
     },
     /// Changes what is known about the sites that follow this one. From level 8 on.
     ChangeFollowers(Box<FollowersAction>),
+    /// Names all members that the cluster is meant to do without, and drains them at once. From level 8 on.
+    SetSurplus(Vec<NodeId>),
+    /// Records the digest of the declared documents that were applied last. From level 8 on.
+    RecordDeclared(Digest),
 }
 
 /// The parameters of a [`Command::RollBackTag`].
@@ -449,6 +453,8 @@ impl Command {
             Self::RollBackTag(_) => "roll-back-tag",
             Self::DeleteUnneededManifest { .. } => "delete-unneeded-manifest",
             Self::ChangeFollowers(_) => "change-followers",
+            Self::SetSurplus(_) => "set-surplus",
+            Self::RecordDeclared(_) => "record-declared",
         }
     }
 
@@ -485,6 +491,8 @@ impl Command {
             Self::ChangeReport(_) | Self::RequestReports => level::REPORTERS,
             Self::Follow(command) => command.action.level(),
             Self::ChangeFollowers(_) => level::SITES,
+            Self::SetSurplus(_) => level::SURPLUS_NODES,
+            Self::RecordDeclared(_) => level::DECLARED_DOCUMENTS,
             Self::AdoptAccounts { .. } | Self::ChangeAccounts(_) => level::ENDED_SECRETS,
             Self::RollBackTag(_) | Self::DeleteUnneededManifest { .. } => level::PRECONDITIONS,
         }
@@ -545,6 +553,8 @@ impl Command {
             | Self::ShelveRepository { .. }
             | Self::ResumeDeletion { .. }
             | Self::RequestReports
+            | Self::SetSurplus(_)
+            | Self::RecordDeclared(_)
             | Self::EvictManifest { .. } => 0,
             Self::Undo(steps) => steps.len() * TAG_CHANGE_BYTES,
             // A namespace is shorter than a digest.
@@ -597,6 +607,8 @@ impl Command {
             | Self::Undo(_)
             | Self::ChangeReport(_)
             | Self::ChangeFollowers(_)
+            | Self::SetSurplus(_)
+            | Self::RecordDeclared(_)
             | Self::RequestReports
             | Self::EvictManifest { .. } => None,
         }

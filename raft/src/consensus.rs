@@ -20,12 +20,13 @@ mod removal;
 mod replacement;
 mod serve;
 mod snapshots;
+mod surplus;
 mod upgrades;
 mod voters;
 mod vouching;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -155,6 +156,8 @@ struct ConsensusInner {
     own_move: parking_lot::Mutex<OwnMove>,
     /// The new addresses at which members wait, and when they last announced them.
     held_members: parking_lot::Mutex<BTreeMap<NodeId, (String, Instant)>>,
+    /// The members that the cluster is meant to do without.
+    surplus: parking_lot::Mutex<BTreeSet<NodeId>>,
     latencies: Latencies,
     blobs: parking_lot::Mutex<BlobCounts>,
     /// The fingerprint of the secrets in use.
@@ -274,6 +277,7 @@ impl Consensus {
             routes,
             own_move: parking_lot::Mutex::new(OwnMove::new(has_moved)),
             held_members: parking_lot::Mutex::default(),
+            surplus: parking_lot::Mutex::default(),
             blobs: parking_lot::Mutex::default(),
             secret: AtomicU32::new(0),
             tasks,
@@ -450,6 +454,7 @@ impl Consensus {
         };
         match self.inner.watches.incompatible.get() {
             Some(problem) => Stopped::Incompatible(problem.clone()),
+            None if self.inner.liveness.was_removed() => Stopped::Removed(reason),
             None => Stopped::Failed(reason),
         }
     }

@@ -124,6 +124,12 @@ pub const SITES: u32 = 8;
 /// A deleted manifest cannot be pushed with another media type while it is kept for history.
 pub const KEPT_MEDIA_TYPES: u32 = 8;
 
+/// Surplus members are recorded, and are drained at the same time.
+pub const SURPLUS_NODES: u32 = 8;
+
+/// The state records which declared documents were applied last.
+pub const DECLARED_DOCUMENTS: u32 = 8;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -58,7 +58,7 @@ pub use consensus::{
 };
 pub use cursor::{Cursor, Gap, Place, Stall};
 pub use level::Levels;
-pub use member::{Member, NodeId, NodeRecord, Seat, ZONE_MAX};
+pub use member::{Member, NodeId, NodeRecord, Seat, SurplusRecord, SurplusRecords, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
 pub use promises::{Pin, Promises};
 pub use provenance::{ChangeNotes, CopyOrigin, OriginalChange, Provenance};

@@ -1,5 +1,7 @@
 //! The members of the cluster.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The id of a node: 48 random bits, never zero, created once and stored with the node's data. A node that lost its
@@ -50,6 +52,18 @@ pub struct Seat {
     /// Its blobs are moved to other nodes, and its copies no longer count.
     pub draining: bool,
 }
+
+/// A member that the cluster is meant to do without, because it should have fewer nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SurplusRecord {
+    /// When it became surplus, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// Whether an operator drains it, too. It then stays drained if it is wanted again.
+    pub is_drained_by_hand: bool,
+}
+
+/// The surplus members. Some may have been removed since they were recorded.
+pub type SurplusRecords = BTreeMap<NodeId, SurplusRecord>;
 
 /// The longest name of a zone, in bytes.
 pub const ZONE_MAX: usize = 63;

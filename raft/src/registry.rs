@@ -21,6 +21,7 @@ use flotilla_storage::{Digest, Keyspace, StorageError};
 use uuid::Uuid;
 
 use crate::machine::StateRows;
+use crate::member::SurplusRecords;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{BlobRecord, LinkRecord, ManifestRecord, Referrer, TagRecord};
 use crate::state_machine::{keys, long_rows};
@@ -64,6 +65,14 @@ impl Registry {
     /// Makes all applied changes durable. Blocks.
     pub(crate) fn flush(&self) -> Result<(), StorageError> {
         self.store.flush()
+    }
+
+    /// The members that are recorded as surplus.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn surplus(&self) -> Result<SurplusRecords, StorageError> {
+        Ok(self.row(&keys::surplus())?.unwrap_or_default())
     }
 
     /// The parts of a long row are read one after the other. If apply replaces the row in the meantime, it looks damaged.

@@ -463,6 +463,14 @@ fn commands_for_two_sites_keep_their_form() {
 }
 
 #[test]
+fn surplus_members_and_declared_documents_keep_their_form() {
+    let commands = vec![Command::SetSurplus(vec![0xabc]), Command::RecordDeclared(digest("d"))];
+    golden("commands-declared", Kind::Entry, &commands);
+    let record = crate::SurplusRecord { since_ms: 5, is_drained_by_hand: true };
+    golden("row-surplus", Kind::Row, &crate::SurplusRecords::from([(0xabc, record)]));
+}
+
+#[test]
 fn rows_for_two_sites_keep_their_form() {
     let scope = FollowScope(vec!["prod/**".into()]);
     let standing = Standing {

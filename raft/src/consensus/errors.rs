@@ -47,7 +47,10 @@ pub enum Stopped {
     /// The cluster needs another release: this one cannot read the data or apply the log.
     #[error(transparent)]
     Incompatible(StorageError),
-    /// The log, the state or openraft failed, or the node is no longer a member.
+    /// A member that is at least as up to date says that this node is no longer one.
+    #[error("{0}")]
+    Removed(String),
+    /// The log, the state or openraft failed, or the node must not take part.
     #[error("{0}")]
     Failed(String),
 }

@@ -50,7 +50,9 @@ impl Consensus {
             let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
             let others = voters.into_iter().filter(|id| *id != self.node_id() && self.reachable(*id));
             let members = self.members();
-            let stays = |id: &NodeId| members.iter().any(|member| member.id == *id && !member.seat.draining);
+            let stays = |id: &NodeId| {
+                !self.is_surplus(*id) && members.iter().any(|member| member.id == *id && !member.seat.draining)
+            };
             best = others.max_by_key(|id| (stays(id), matched(id)));
             if best.as_ref().is_none_or(|best| matched(best) == metrics.last_log_index) {
                 break;

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_storage::Latency;
@@ -63,6 +64,7 @@ struct LivenessState {
     quorum_at: Mutex<Instant>,
     /// Why this node must stop, once there is a reason.
     dismissed: watch::Sender<Option<String>>,
+    was_removed: AtomicBool,
 }
 
 #[derive(Clone, Default)]
@@ -106,6 +108,7 @@ impl Liveness {
                 quorum: watch::channel(false).0,
                 quorum_at: Mutex::new(Instant::now()),
                 dismissed: watch::Sender::new(None),
+                was_removed: AtomicBool::new(false),
             }),
         }
     }
@@ -129,6 +132,11 @@ impl Liveness {
     /// Stops this node, for the given reason.
     pub(crate) fn dismiss(&self, reason: String) {
         self.shared.dismissed.send_replace(Some(reason));
+    }
+
+    /// Whether this node must stop because it was removed from the cluster.
+    pub(crate) fn was_removed(&self) -> bool {
+        self.shared.was_removed.load(Ordering::Relaxed)
     }
 
     /// Returns once this node must stop, with the reason.
@@ -273,6 +281,7 @@ impl Liveness {
                 let now = Instant::now();
                 let removed_since = says_removed(&pong, own_index).then(|| entry.removed_since.unwrap_or(now));
                 if removed_since.is_some_and(|since| since.elapsed() > REMOVED_AFTER) {
+                    self.shared.was_removed.store(true, Ordering::Relaxed);
                     self.shared.dismissed.send_replace(Some(format!(
                         "node {:012x} was removed from the cluster. After `flotilla node rebuild`, a restart lets it join \
                          again with its blobs. Keep its data directory until `flotilla status` on a member reports no missing \

@@ -196,7 +196,8 @@ fn removal_refused(members: &[Seen<'_>], id: NodeId, how: Removal, copies_min: u
                 pong.blobs.held + pong.blobs.surplus
             ));
         }
-        (Removal::Safe, None) if copies_min < 2 => {
+        // No blob belongs on a drained member, so the counts of the others show whether it is needed.
+        (Removal::Safe, None) if copies_min < 2 && !leaving.member.seat.draining => {
             return Some(
                 "it does not answer, and may hold the only copy of some blobs; bring it back, or use --force".into(),
             );
@@ -209,7 +210,7 @@ fn removal_refused(members: &[Seen<'_>], id: NodeId, how: Removal, copies_min: u
         let name = &late.member.record.name;
         return Some(format!("{name} is still checking which blobs it should have; try again in a few seconds"));
     }
-    let lacks = remain.iter().find_map(|seen| {
+    let lacks = remain.iter().filter(|seen| !seen.member.seat.draining).find_map(|seen| {
         let name = &seen.member.record.name;
         match seen.pong.as_ref().map(|pong| pong.blobs.missing) {
             Some(0) => None,
@@ -268,6 +269,23 @@ mod tests {
         };
         assert!(!refused(0, true));
         assert!(refused(1, true) && refused(0, false));
+    }
+
+    #[test]
+    fn drained_members_that_are_away_go_once_the_others_have_all_blobs() {
+        let member = |id: u64| {
+            let seat = Seat { draining: id > 3, ..Seat::default() };
+            Member { id, record: NodeRecord::default(), voter: id <= 3, seat }
+        };
+        let members: Vec<Member> = (1..=5).map(member).collect();
+        let is_refused = |missing_on_first: Option<u64>| {
+            let pong = |missing| Pong { blobs: BlobCounts { missing, ..BlobCounts::default() }, ..Pong::default() };
+            let pongs = [missing_on_first.map(pong), Some(pong(0)), Some(pong(0)), None, None];
+            let seen = members.iter().zip(pongs).map(|(member, pong)| Seen { member, pong, has_compared: true });
+            removal_refused(&seen.collect::<Vec<_>>(), 5, Removal::Safe, 1).is_some()
+        };
+        assert!(!is_refused(Some(0)));
+        assert!(is_refused(Some(1)) && is_refused(None));
     }
 
     #[test]

@@ -37,8 +37,12 @@ struct Standing {
     reachable: bool,
     /// It is being drained and will leave.
     leaves: bool,
+    /// The cluster should have fewer nodes, and this one is about to stop.
+    is_surplus: bool,
     /// It is a learner that has kept up long enough.
     may_vote: bool,
+    /// It is a learner that stays and has the log, but perhaps not all of its blobs.
+    may_stand_in: bool,
 }
 
 /// A change of the voters.
@@ -51,6 +55,9 @@ enum Step {
 /// The next change, if any is needed.
 fn next_step(members: &[Standing], leader: NodeId, voters_max: usize) -> Option<Step> {
     let votes: Vec<&Standing> = members.iter().filter(|member| member.votes).collect();
+    if votes.iter().any(|member| member.is_surplus) {
+        return step_without_surplus(members, leader, voters_max);
+    }
     let ready: Vec<NodeId> = members.iter().filter(|member| member.may_vote).map(|member| member.id).collect();
     let is_even = votes.len().is_multiple_of(2);
     // A voter that leaves is replaced first.
@@ -67,6 +74,27 @@ fn next_step(members: &[Standing], leader: NodeId, voters_max: usize) -> Option<
             .map(|member| Step::Demote(member.id));
     }
     None
+}
+
+/// The next change while a surplus member votes. It only runs for a minute or two, so learners get their votes without
+/// waiting for their blobs.
+fn step_without_surplus(members: &[Standing], leader: NodeId, voters_max: usize) -> Option<Step> {
+    let votes: Vec<&Standing> = members.iter().filter(|member| member.votes).collect();
+    let room = voters_max.saturating_sub(votes.iter().filter(|member| !member.is_surplus).count());
+    let stand_ins = members.iter().filter(|member| member.may_stand_in).take(room);
+    let stand_ins: BTreeSet<NodeId> = stand_ins.map(|member| member.id).collect();
+    if !stand_ins.is_empty() {
+        return Some(Step::Promote(stand_ins));
+    }
+    let surplus = votes.iter().filter(|member| member.is_surplus && member.id != leader);
+    let next = surplus.min_by_key(|member| (member.reachable, member.id))?;
+    let remaining = votes.len() - 1;
+    let reachable = votes.iter().filter(|member| member.reachable && member.id != next.id).count();
+    if remaining >= VOTERS_KEPT.min(voters_max) && reachable > remaining / 2 {
+        Some(Step::Demote(next.id))
+    } else {
+        None
+    }
 }
 
 /// Whether a learner that has kept up still does. During pushes, it always lacks some blobs that are still being
@@ -112,6 +140,10 @@ impl Consensus {
     fn should_not_lead(&self) -> Option<&'static str> {
         if self.members().iter().any(|member| member.id == self.node_id() && member.seat.draining) {
             return Some("this node is being drained");
+        }
+        let is_successor = |member: &Member| member.voter && !self.is_surplus(member.id) && self.reachable(member.id);
+        if self.is_surplus(self.node_id()) && self.members().iter().any(is_successor) {
+            return Some("the cluster should have fewer nodes");
         }
         // Its timestamps would advance the time of the state, and everything that depends on it.
         (!self.clock_agrees()).then_some("this node's clock differs too much from the others")
@@ -188,19 +220,23 @@ impl Consensus {
         for id in learners {
             kept_up.entry(id).or_insert(now);
         }
-        let standings: Vec<Standing> = members
-            .iter()
-            .map(|member| Standing {
+        let standing = |member: &Member| {
+            let is_surplus = self.is_surplus(member.id);
+            // Only learners replace a lost node.
+            let replaces = lost.keys().any(|(_, by)| *by == member.id);
+            let is_candidate = !member.voter && !member.seat.draining && !is_surplus && !replaces;
+            let lag = self.pong_of(member.id).map(|pong| by.commit_index.saturating_sub(pong.applied_index));
+            Standing {
                 id: member.id,
                 votes: member.voter,
                 reachable: self.reachable(member.id),
                 leaves: member.seat.draining,
-                // Only learners replace a lost node.
-                may_vote: !member.seat.draining
-                    && !lost.keys().any(|(_, by)| *by == member.id)
-                    && kept_up.get(&member.id).is_some_and(|since| now - *since >= KEPT_UP_FOR),
-            })
-            .collect();
+                is_surplus,
+                may_vote: is_candidate && kept_up.get(&member.id).is_some_and(|since| now - *since >= KEPT_UP_FOR),
+                may_stand_in: is_candidate && lag.is_some_and(|lag| lag < LAG_MAX),
+            }
+        };
+        let standings: Vec<Standing> = members.iter().map(standing).collect();
         let Some(step) = next_step(&standings, self.node_id(), self.options().voters_max) else { return Ok(()) };
         let (verb, ids) = match &step {
             Step::Promote(ids) => ("adding", ids.clone()),
@@ -225,16 +261,18 @@ mod tests {
         kinds
             .map(|(kind, id)| Standing {
                 id,
-                votes: "vVd".contains(kind),
+                votes: "vVdsS".contains(kind),
                 leaves: kind == 'd',
-                reachable: kind != 'v' && kind != 'l',
+                is_surplus: "sS".contains(kind),
+                reachable: !"vls".contains(kind),
                 may_vote: kind == 'R',
+                may_stand_in: "RL".contains(kind),
             })
             .collect()
     }
 
     /// `V` votes, `v` votes and is away, `d` votes and is being drained, `R` may vote, `l` is a learner that is away,
-    /// `L` is a learner that does not keep up yet.
+    /// `L` is a learner that does not keep up yet, `S` votes and is surplus, `s` is also away.
     fn step(text: &str, voters_max: usize) -> Option<Step> {
         next_step(&members(text), 1, voters_max)
     }
@@ -282,6 +320,24 @@ mod tests {
         assert_eq!(step("VVvvv", 5), None);
         assert_eq!(step("VVvR", 5), None);
         assert_eq!(step("VVVl", 5), None);
+    }
+
+    #[test]
+    fn surplus_members_give_up_their_votes_one_after_the_other() {
+        assert_eq!(step("VVVSS", 5), Some(Step::Demote(4)));
+        assert_eq!(step("VVVS", 5), Some(Step::Demote(4)));
+        assert_eq!(step("VVvSS", 5), Some(Step::Demote(4)));
+        assert_eq!(step("VVvS", 5), Some(Step::Demote(4)));
+        assert_eq!(step("VVvSs", 5), Some(Step::Demote(5)), "the one that is away goes first");
+        assert_eq!(step("VLLSSSS", 5), promote(&[2, 3]), "learners do not wait for their blobs");
+        assert_eq!(step("VLLLLSS", 3), promote(&[2, 3]));
+    }
+
+    #[test]
+    fn a_surplus_member_keeps_a_vote_that_the_quorum_needs() {
+        assert_eq!(step("VvvSS", 5), None);
+        assert_eq!(step("VVS", 5), None);
+        assert_eq!(step("SVVV", 5), None, "the leader hands over first");
     }
 
     #[test]

@@ -151,7 +151,7 @@ impl Consensus {
                 return self.wait_applied(index, APPLIED_EVERYWHERE_LIMIT).await;
             }
             if !self.reachable(member.id) {
-                return false;
+                return self.has_left(member);
             }
             let request = (index, limit_ms);
             let reply = self

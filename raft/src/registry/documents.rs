@@ -17,6 +17,14 @@ impl Registry {
         Ok(self.row(&keys::kind_revision(kind))?.unwrap_or(0))
     }
 
+    /// The digest of the declared documents that were applied last; `None` if none is recorded.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn declared(&self) -> Result<Option<Digest>, StorageError> {
+        self.row(&keys::declared())
+    }
+
     /// How far a hook has got; `None` if there is no such hook.
     ///
     /// # Errors

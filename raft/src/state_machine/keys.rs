@@ -50,6 +50,16 @@ pub(crate) fn layout() -> Vec<u8> {
     key(Keyspace::Meta, &[b"layout"])
 }
 
+/// The row with the surplus members.
+pub(crate) fn surplus() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"surplus"])
+}
+
+/// The row with the digest of the declared documents that were applied last.
+pub(crate) fn declared() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"declared"])
+}
+
 /// The row with the revision at which a document of this kind was last put or deleted.
 pub(crate) fn kind_revision(kind: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"documents/", kind.as_bytes()])

@@ -1,4 +1,4 @@
-//! The layout, by which blobs are placed: the zones of the members, and the member that is being drained.
+//! The layout, by which blobs are placed: the zones of the members, and the members that are being drained.
 
 use std::collections::BTreeMap;
 

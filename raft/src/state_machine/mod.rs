@@ -129,6 +129,11 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::CollectUntagged { repository, digests } => manifests::collect_untagged(state, repository, digests),
         Command::PlaceNode { node, zone } => seats::place(state, *node, zone),
         Command::DrainNode { node, draining } => seats::drain(state, *node, *draining),
+        Command::SetSurplus(nodes) => seats::set_surplus(state, nodes),
+        Command::RecordDeclared(digest) => {
+            state.put(keys::declared(), digest)?;
+            Ok(Ok(Outcome::Done))
+        }
         Command::RaiseLevel { level } => {
             // Two leaders may have proposed it, and the level is never lowered.
             if *level > state.level()? {

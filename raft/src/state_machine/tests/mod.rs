@@ -313,6 +313,11 @@ fn nodes_are_placed_and_drained_one_at_a_time() {
 }
 
 #[test]
+fn surplus_members_are_drained_together_and_a_drain_by_hand_outlasts_that() {
+    check("surplus");
+}
+
+#[test]
 fn who_leaves_the_membership_has_no_seat() {
     let mut memory = Memory::default();
     memory.one(command("place 3 b 2"));

@@ -130,6 +130,7 @@ pub(super) fn command(line: &str) -> Command {
             node: words[1].parse().expect("a node"),
             draining: words[2].parse().expect("true or false"),
         },
+        "surplus" => Command::SetSurplus(words[1].split(',').filter_map(|node| node.parse().ok()).collect()),
         "level" => Command::RaiseLevel { level: words[1].parse().expect("a level") },
         "delete-repository" => Command::DeleteRepository { repository },
         "shelve" => Command::ShelveRepository { repository },
