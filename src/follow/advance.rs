@@ -171,6 +171,9 @@ impl<'a> Advance<'a> {
         let began = Instant::now();
         loop {
             let has_failed = follower.backlog.lock().error_of(FollowerTask::Applying).is_some();
+            if has_failed {
+                self.check_still_offered(wanted)?;
+            }
             if has_failed || began.elapsed() >= STUCK_AFTER || self.batch.phase() != Phase::InOrder {
                 let deletions = follower.backlog.lock().deletions(self.batch.steps());
                 let mut deleted = Vec::new();
@@ -198,6 +201,15 @@ impl<'a> Advance<'a> {
                 }
             }
             sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// The source does not offer what has become a cache since it was listed, and no deletion follows. Reading again leaves it out.
+    fn check_still_offered(&self, wanted: &[Wanted]) -> Result<(), FollowError> {
+        let backlog = self.follower.backlog.lock();
+        match wanted.iter().find(|one| backlog.source_caches.covers(one.repository.as_str())) {
+            Some(one) => Err(FollowError::Outdated(format!("{} has become a cache at the source", one.repository))),
+            None => Ok(()),
         }
     }
 

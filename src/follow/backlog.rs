@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use flotilla_raft::follow::{FollowLag, MissingTags, SourcePosition};
+use flotilla_raft::follow::{FollowLag, FollowScope, MissingTags, SourcePosition};
 
 use super::protocol::{EntryKey, SourceChanges, SourceEntry, name_hash};
 
@@ -70,6 +70,8 @@ pub(super) struct Backlog {
     pub(super) is_exact: bool,
     /// A revision of the source that has been reached without a log entry.
     pub(super) idle_until: Option<u64>,
+    /// The paths that were caches at the source when it last answered.
+    pub(super) source_caches: FollowScope,
     reading_error: Option<ShownError>,
     applying_error: Option<ShownError>,
 }

@@ -84,6 +84,8 @@ impl Follower {
             let now_ms = self.site.consensus.now_ms();
             let clock_ahead_ms = (changes.now_ms as i64).saturating_sub(now_ms as i64);
             let hands_over = changes.hands_over;
+            self.backlog.lock().source_caches =
+                changes.terms.as_ref().map(|terms| terms.caches.clone()).unwrap_or_default();
             let is_full = self.backlog.lock().is_full();
             if !is_full {
                 let after = std::mem::replace(&mut position, changes.position);

@@ -4,7 +4,7 @@ use actix_web::ResponseError as _;
 use actix_web::http::header::WARNING;
 use actix_web::http::{Method, StatusCode};
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::follow::{FollowRecord, FollowRole};
+use flotilla_raft::follow::{FollowRecord, FollowRole, is_account_document};
 use flotilla_raft::{DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
@@ -48,7 +48,7 @@ impl Follows {
     /// Erases what the source has deleted from a followed repository. Returns the revision; `None` if it is not followed.
     ///
     /// # Errors
-    /// 403 if the source has deleted nothing there, a block keeps it, or the `account` is a copy; 503 without a quorum.
+    /// 403 if the source has deleted nothing there, a block keeps it, or the `account` may be a copy; 503 without a quorum.
     pub(crate) async fn erase_history(
         &self,
         repository: &RepositoryName,
@@ -58,10 +58,14 @@ impl Follows {
         let Some(record) = self.record_of(repository)?.filter(FollowRecord::knows_caches) else { return Ok(None) };
         let this = self.clone();
         let copies = blocking_http(move || this.copies()).await?;
-        if document_of(account).is_some_and(|document| copies.contains_key(&document)) {
+        // After a restore or a switch, it is not known which accounts are copies until the source has listed them.
+        let are_unknown = record.standing.copies_accounts && !copies.keys().any(is_account_document);
+        if let Some(document) = document_of(account)
+            && (are_unknown || copies.contains_key(&document))
+        {
+            let (verb, other) = if are_unknown { ("may be", "") } else { ("is", "an administrator of this site, or ") };
             let message = format!(
-                "{account} is an account of the other site, and one login must not erase both: use an administrator of this site, \
-                 or its cluster secret"
+                "{account} {verb} an account of the other site, and one login must not erase both: use {other}the cluster secret"
             );
             return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
         }

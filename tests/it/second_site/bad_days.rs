@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::{APP, catch_up, follow, history, on_sites, on_sites_with, single, status_when};
 use crate::fixture::{RUNTIME, SOON, add, command, has_file, on_cluster_with, push_small, succeeds, tags_of};
+use crate::stand_in::{Proxy, status};
 
 /// Lets each site ask the other. The first one leads.
 async fn pair(source: &Cluster, follower: &Cluster, more: &str) -> Result<()> {
@@ -117,6 +118,22 @@ fn what_was_below_a_cache_of_the_source_is_not_deleted_without_a_question() -> R
 }
 
 #[test]
+fn a_repository_that_becomes_a_cache_while_it_is_copied_holds_nothing_up() -> Result<()> {
+    on_sites(async |a, b| {
+        let link = Proxy::start(&a.urls()[0])?;
+        link.now(|request| if request.uri().to_string().contains("hub") { status(404) } else { None });
+        b.client().apply(&format!("{{kind: follow, name: other, urls: [{:?}]}}", link.url)).await?;
+        catch_up(b, &a.client()).await?;
+        push_small(a, "hub/app", "v1").await?;
+        status_when(b, |status| status["error"].to_string().contains("hub/app")).await?;
+        a.client().apply(&crate::upstreams::settings(&b.urls()[0], "")).await?;
+        let (_, pushed) = push_small(a, APP, "v1").await?;
+        catch_up(b, &a.client()).await?;
+        Ok(b.client().verify(&pushed).await?)
+    })
+}
+
+#[test]
 fn a_run_from_git_only_prunes_the_copies_that_it_has_declared() -> Result<()> {
     on_sites(async |a, b| {
         let sync = async |site: &Cluster, documents: &str| {
@@ -165,8 +182,8 @@ fn a_copied_administrator_cannot_erase_what_the_follower_has_kept() -> Result<()
         std::fs::create_dir(secrets.path().join("follow"))?;
         std::fs::write(secrets.path().join("follow/a"), format!("root:{password}"))?;
         let pushed = there.push(APP, "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
-        own.apply(&format!("{{kind: follow, name: a, urls: {:?}, credentials_file: a, accounts: true}}", a.urls()))
-            .await?;
+        let document = format!("{{kind: follow, name: a, urls: {:?}, credentials_file: a, accounts: true}}", a.urls());
+        own.apply(&document).await?;
         until_ok(SOON, "the image arrives", async || Ok(own.verify(&pushed).await?)).await?;
 
         let erase = format!("/api/v1/repositories/{APP}?erase=true");
@@ -175,6 +192,17 @@ fn a_copied_administrator_cannot_erase_what_the_follower_has_kept() -> Result<()
         let said = copied.delete(&erase).await?.expect(&[403])?.text();
         ensure!(said.contains("an account of the other site"), "{said}");
         own.delete(&erase).await?.expect(&[200])?;
+
+        // A site that follows anew, and cannot ask which accounts are copies.
+        a.node(0).kill();
+        own.delete("/api/v1/documents/follow/a").await?.expect(&[200])?;
+        own.apply(&document.replace("name: a", "name: again")).await?;
+        until_ok(SOON, "no account may erase", async || {
+            let said = copied.delete(&erase).await?.text();
+            ensure!(said.contains("may be an account of the other site"), "{said}");
+            Ok(())
+        })
+        .await?;
         Ok(())
     })
 }
