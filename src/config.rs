@@ -5,6 +5,7 @@
 //! text. Values from the file and the environment are turned into flags first ([`sources`]), so every source uses the
 //! same parser. We do not use the `config` crate because it does not keep the line that a value came from.
 
+mod kubernetes;
 mod reading;
 mod sources;
 #[cfg(test)]
@@ -22,6 +23,7 @@ use clap::{Args as _, FromArgMatches as _};
 use ipnet::IpNet;
 use serde::Serialize;
 
+use kubernetes::KubernetesConfig;
 pub(crate) use sources::{Flags, Origin, Refused};
 
 /// Advice for a node that is not among its own peers.
@@ -191,6 +193,10 @@ pub(crate) struct Config {
     /// Admission control for Kubernetes.
     #[command(flatten)]
     pub(crate) admission: AdmissionConfig,
+
+    /// Nodes in Kubernetes.
+    #[command(flatten)]
+    pub(crate) kubernetes: KubernetesConfig,
 
     /// Consensus between the nodes.
     #[command(flatten)]

@@ -6,15 +6,18 @@ use std::time::{Duration, Instant};
 
 use actix_web::web;
 use anyhow::Context as _;
-use flotilla_raft::{Consensus, Levels, NodeId, NodeRecord, Options, StartError, Task, WholeState as _};
+use flotilla_raft::{Consensus, Levels, NodeId, NodeRecord, Options, StartError, Stopped, Task, WholeState as _};
 use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file, reserve, self_test};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
+use crate::api::documents::declared;
 use crate::audit::AuditLog;
 use crate::blobs::Blobs;
 use crate::blocking::blocking;
+use crate::cluster::recovery::StartRequest;
+use crate::cluster::surplus::{self, Shrinking};
 use crate::cluster::{founding, leaving, recovery};
 use crate::config::{AdmissionConfig, Auth, Config, TlsFiles, Upgrade};
 use crate::documents::{self, Document};
@@ -101,6 +104,7 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
         Some(name) => Installation::connect(name, config.kubeconfig.as_deref()).await?,
         None => None,
     };
+    let installation = installation.map(|it| it.with_optional_role(config.kubernetes.role_optional));
     if let Some(installation) = installation.as_ref().filter(|_| !config.secret_file.exists()) {
         installation.provide_secret(|| secret::generate_for(&config)).await?;
         let mounted = tokio::time::timeout(MOUNTED_WITHIN, async {
@@ -160,8 +164,20 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
 
     let ended = wait(&consensus, stop_request).await.map_err(|problem| with_remedy(problem, &config));
     stop(&node, ports, ended.is_ok()).await;
+    let was_removed = ended.as_ref().is_err_and(|reason| matches!(reason.downcast_ref(), Some(Stopped::Removed(_))));
+    let ended = if was_removed && node.installation.is_some() { join_at_next_start(&config).await } else { ended };
     drop(lock);
     ended
+}
+
+/// In Kubernetes, a node is wanted as long as it has a pod. Its blobs stay.
+async fn join_at_next_start(config: &Config) -> anyhow::Result<()> {
+    let data_dir = config.data_dir.clone();
+    blocking(move || StartRequest::Rebuild.request(&data_dir)).await??;
+    tracing::info!(
+        "this node was removed from the cluster; exiting, so that Kubernetes restarts it and it joins again"
+    );
+    Ok(())
 }
 
 /// Starts the tasks that do not need a cluster, and the one that finds it and starts the others.
@@ -184,6 +200,8 @@ fn start_tasks(node: &web::Data<Node>) {
             obstacles: node.obstacles.clone(),
         };
         tasks.spawn("failover", |task| failover.run(task));
+        let remove_after = config.kubernetes.remove_after;
+        Shrinking { installation: installation.clone(), consensus: consensus.clone(), remove_after }.start(tasks);
         let secret = node.secret.clone();
         let controller = Controller {
             installation,
@@ -326,6 +344,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.fetcher.start(&node.tasks);
     node.hooks.start(&node.tasks);
     node.follows.start(&node.tasks);
+    declared::start(&node);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
     let (mut began, mut recognised) = (Instant::now(), Instant::now());
     loop {
@@ -400,17 +419,21 @@ fn is_waiting_for_quorum(node: &Node) -> bool {
 }
 
 /// Waits until the other pods can do without this one, because Kubernetes may replace a pod while another is down. Does
-/// not wait if the pods that should remain are no quorum anyway.
+/// not wait if the pods that should remain are too few to become a quorum.
 async fn wait_for_others(consensus: &Consensus, installation: &Installation, limit: Duration) {
     let voters = consensus.members().iter().filter(|member| member.voter).count();
     let remaining = match installation.size().await {
-        Ok(size) => size.map_or(0, |size| size.replicas),
+        Ok(None) => 0,
+        Ok(Some(size)) => {
+            surplus::note_size(consensus, installation, size.replicas);
+            size.replicas
+        }
         Err(error) => {
             tracing::warn!(error = format!("{error:#}"), "cannot ask Kubernetes how many pods remain");
             voters
         }
     };
-    if remaining <= voters / 2 {
+    if remaining < surplus::REPLICAS_MIN && remaining <= voters / 2 {
         return;
     }
     if let Err(reason) = leaving::wait_for_others(consensus, limit).await {

@@ -7,6 +7,7 @@ use flotilla_raft::{Consensus, Tasks};
 
 use crate::access::Access;
 use crate::admission::Admission;
+use crate::api::documents::declared::Declared;
 use crate::audit::AuditLog;
 use crate::blobs::Blobs;
 use crate::cluster::settings::MemberSettings;
@@ -70,6 +71,8 @@ pub(crate) struct Node {
     pub(crate) audit: Option<AuditLog>,
     /// The Helm release that this node belongs to, if any.
     pub(crate) installation: Option<Installation>,
+    /// What has become of the documents that its ConfigMap declares.
+    pub(crate) declared: Declared,
     /// What keeps the pods of dead nodes in its Services.
     pub(crate) obstacles: Obstacles,
 }
@@ -147,6 +150,7 @@ impl Node {
             requests,
             audit,
             installation,
+            declared: Declared::default(),
             obstacles: Obstacles::default(),
         }
     }

@@ -135,6 +135,7 @@ struct AccessInner {
     redemptions: Semaphore,
     secrets_dir: PathBuf,
     advertise_url: String,
+    /// Knows the roles of ServiceAccounts, unless these do not count.
     kubernetes: Option<Kubernetes>,
     accounts: Mutex<Arc<Accounts>>,
     /// The log index at which these accounts were last compared with the state.
@@ -183,7 +184,7 @@ impl Access {
             redemptions: Semaphore::new(sign_on::REDEMPTIONS_MAX),
             secrets_dir: config.secrets_dir.clone(),
             advertise_url: config.advertise_url.clone(),
-            kubernetes,
+            kubernetes: if config.kubernetes.access_reviews { kubernetes } else { None },
             accounts: Mutex::default(),
             compared: AtomicU64::new(0),
             announced: Mutex::default(),

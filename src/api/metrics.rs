@@ -35,6 +35,8 @@ fn page(node: &Node) -> String {
     gauge("raft_has_quorum", "1 if a majority of the voters can be reached", u64::from(consensus.quorum_reachable()));
     let members = consensus.members();
     gauge("raft_members", "Members of the cluster", members.len() as u64);
+    let left = members.iter().filter(|member| consensus.has_left(member)).count();
+    gauge("raft_members_left", "Surplus members that have stopped, and wait to be removed", left as u64);
     gauge("raft_voters", "Members with a vote", members.iter().filter(|member| member.voter).count() as u64);
     if let Some(own) = consensus.pong_of(consensus.node_id()) {
         gauge("blobs_held", "Blob files that belong on this node and are here", own.blobs.held);

@@ -209,7 +209,9 @@ impl ClusterStatus {
             let _ = write!(sentence, " Growth since yesterday: {}.", growing.join(", "));
         }
         for node in &self.nodes {
-            if node.draining {
+            if node.has_left() {
+                let _ = write!(sentence, " {} is no longer wanted, and waits to be removed.", node.name);
+            } else if node.draining {
                 let state = match node.blobs {
                     Some(blobs) if blobs.is_drained() => "is drained".to_owned(),
                     Some(blobs) => format!("is being drained (blobs left: {})", blobs.held + blobs.surplus),
@@ -269,6 +271,7 @@ mod tests {
             blobs: Some(Blobs { held: 3, held_bytes: 30, fetch_rate: 10, compared: true, ..Blobs::default() }),
             zone: String::new(),
             draining: false,
+            is_surplus: false,
             clock_off_ms: None,
             secret: Some("5ec1e700".to_owned()),
         }

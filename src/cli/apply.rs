@@ -1,6 +1,6 @@
 //! `flotilla apply`: compares documents with those in force, says what they remove, and applies them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -30,8 +30,16 @@ use crate::values::text;
 pub(super) struct Apply {
     /// A YAML or JSON file, a directory of such files (without subdirectories), or - for standard input. `---`
     /// separates several documents in a file
-    #[arg(short, long, value_name = "PATH")]
-    file: PathBuf,
+    #[arg(short, long, value_name = "PATH", required_unless_present = "config_map")]
+    file: Option<PathBuf>,
+
+    /// Instead of files: let the nodes apply the documents of the Helm chart now, which undoes changes by hand
+    #[arg(long, conflicts_with_all = ["file", "dry_run", "diff", "if_match", "prune", "revive_secrets"])]
+    config_map: bool,
+
+    /// With --config-map: change nothing if the nodes have applied these documents before
+    #[arg(long, requires = "config_map", conflicts_with = "file")]
+    if_changed: bool,
 
     /// Only check the documents, without contacting a node
     #[arg(long)]
@@ -75,10 +83,12 @@ pub(super) struct Apply {
 
 impl Apply {
     pub(super) fn run(self) -> anyhow::Result<()> {
+        let Some(file) = &self.file else { return api::run(self.in_time(async || self.apply_config_map().await)) };
         // The node checks them again, but only this check can name the file in its errors.
-        let (documents, source) = (self.read()?, self.prune.then(|| self.source()).transpose()?);
+        let documents = self.read(file)?;
+        let source = self.prune.then(|| self.source(file)).transpose()?;
         if !self.dry_run {
-            return api::run(self.apply_in_time(&documents, source.as_deref()));
+            return api::run(self.in_time(async || self.apply(&documents, source.as_deref()).await));
         }
         if let Some(flaw) = documents.iter().find_map(|document| document.flaw.as_ref()) {
             bail!("{flaw}");
@@ -88,17 +98,17 @@ impl Apply {
     }
 
     fn is_piped(&self) -> bool {
-        self.file.as_os_str() == "-"
+        self.file.as_ref().is_some_and(|file| file.as_os_str() == "-")
     }
 
-    fn read(&self) -> anyhow::Result<Vec<Document>> {
+    fn read(&self, file: &Path) -> anyhow::Result<Vec<Document>> {
         if !self.is_piped() {
-            let is_none = self.prune && files::declares_none(&self.file)?;
+            let is_none = self.prune && files::declares_none(file)?;
             if self.prune {
-                files::check_nothing_is_left_out(&self.file)
+                files::check_nothing_is_left_out(file)
                     .context("--prune might delete documents that it has not read")?;
             }
-            return if is_none { Ok(Vec::new()) } else { files::read(&self.file) };
+            return if is_none { Ok(Vec::new()) } else { files::read(file) };
         }
         let text = text::read_stdin()?;
         if self.prune && is_empty_list(&text) {
@@ -109,21 +119,22 @@ impl Apply {
         Ok(documents)
     }
 
-    fn source(&self) -> anyhow::Result<String> {
+    fn source(&self, file: &Path) -> anyhow::Result<String> {
         let name = match &self.source {
             Some(name) => name.clone(),
             None if self.is_piped() => bail!("--prune needs --source NAME for documents on standard input"),
             // Not through links: those of a ConfigMap lead to another directory after each change.
-            None => PathBuf::from_iter(std::path::absolute(&self.file)?.components()).display().to_string(),
+            None => PathBuf::from_iter(std::path::absolute(file)?.components()).display().to_string(),
         };
         DocumentSource::new(&name).map_err(|reason| anyhow::anyhow!("--source: {reason}"))?;
         Ok(name)
     }
 
-    async fn apply_in_time(&self, documents: &[Document], source: Option<&str>) -> anyhow::Result<()> {
+    /// Repeats an attempt for as long as `--wait` allows.
+    async fn in_time(&self, attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
         let (began, mut last) = (Instant::now(), String::new());
         loop {
-            match self.apply(documents, source).await {
+            match attempt().await {
                 Err(error) if error.is::<NoAnswer>() && self.wait.is_some_and(|wait| began.elapsed() < wait) => {
                     let reason = format!("{error:#}");
                     if reason != last {
@@ -135,6 +146,17 @@ impl Apply {
                 result => return result,
             }
         }
+    }
+
+    async fn apply_config_map(&self) -> anyhow::Result<()> {
+        let fill = |request: RequestBuilder| request.query(&[("if_changed", self.if_changed)]).timeout(api::PATIENCE);
+        let response = self.node.open(Method::POST, "/api/v1/documents/config-map", fill).await?;
+        // During a rolling upgrade, a later attempt gets a newer node.
+        ensure!(
+            response.status() != StatusCode::NOT_FOUND,
+            NoAnswer("this node runs a release before 0.15, which reads no ConfigMap".to_owned())
+        );
+        show_changes(api::accepted(response).await?, self.format).await
     }
 
     async fn apply(&self, documents: &[Document], source: Option<&str>) -> anyhow::Result<()> {

@@ -153,7 +153,8 @@ impl Recover {
 
 /// Change the number of nodes in Kubernetes.
 ///
-/// To shrink the cluster, this moves the data of the nodes with the highest numbers to the others, removes them one by one,
+/// Usually, you only change `replicas`. This command can also go below three nodes, and waits however long the data takes. To
+/// shrink the cluster, it moves the data of the nodes with the highest numbers to the others, removes them one by one,
 /// and deletes their volumes. If you interrupt the command, run it again to continue.
 ///
 /// Example: `kubectl exec -n flotilla flotilla-0 -- /flotilla cluster resize 3`
@@ -196,6 +197,7 @@ impl Resize {
             installation.pod(0)
         );
         let mut replicas = self.replicas(&installation).await?;
+        installation.check_may_resize().await?;
         let mut members = self.members(&installation).await?;
         while let Some(ordinal) = members.last().copied().max(replicas.checked_sub(1)).filter(|last| *last >= self.size)
         {

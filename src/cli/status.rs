@@ -113,8 +113,10 @@ fn distrust_recent_starts(status: &mut ClusterStatus) {
 
 /// Whether a learner is about to get its vote. Until then, the cluster survives fewer failures than its size suggests.
 fn awaits_vote(nodes: &[NodeStatus]) -> bool {
-    let (learners, voters): (Vec<_>, Vec<_>) =
-        nodes.iter().filter(|node| node.reachable && !node.draining).partition(|node| node.role == Role::Learner);
+    let (learners, voters): (Vec<_>, Vec<_>) = nodes
+        .iter()
+        .filter(|node| node.reachable && !node.draining && !node.is_surplus)
+        .partition(|node| node.role == Role::Learner);
     match voters.len() {
         1 => learners.len() > 1,
         voters => voters.is_multiple_of(2) && !learners.is_empty(),
@@ -167,6 +169,7 @@ fn row(node: &NodeStatus) -> [String; 11] {
 fn state(node: &NodeStatus) -> String {
     match (&node.waits_for, node.blobs) {
         _ if node.outdated_disk => "must be rebuilt".to_owned(),
+        _ if node.has_left() => "surplus".to_owned(),
         _ if !node.reachable => "unreachable".to_owned(),
         (_, Some(blobs)) if node.draining && blobs.is_drained() => "drained".to_owned(),
         _ if node.draining => "draining".to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{Consensus, NodeId};
+use flotilla_raft::{Consensus, NodeId, level};
 
 /// How often to check the other nodes.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -29,6 +29,16 @@ pub(crate) async fn wait_for_others(consensus: &Consensus, limit: Duration) -> R
 /// Why the others still need this node; `None` if they do not.
 fn needs_this_node(consensus: &Consensus, complete: &mut BTreeSet<NodeId>) -> Option<String> {
     let members = consensus.members();
+    if consensus.is_surplus(consensus.node_id()) {
+        let own = members.iter().find(|member| member.id == consensus.node_id())?;
+        if own.voter {
+            return Some("it is surplus, and could not give up its vote".to_owned());
+        }
+        // Until then, the others do not know that they lack its blobs.
+        if !own.seat.draining && consensus.level() >= level::SURPLUS_NODES {
+            return Some("it is surplus, and the others have not begun to copy its blobs".to_owned());
+        }
+    }
     let others = || members.iter().filter(|member| member.id != consensus.node_id());
     let voters = members.iter().filter(|member| member.voter).count();
     let left = others().filter(|member| member.voter && consensus.reachable(member.id)).count();

@@ -4,3 +4,4 @@ pub(crate) mod founding;
 pub(crate) mod leaving;
 pub(crate) mod recovery;
 pub(crate) mod settings;
+pub(crate) mod surplus;

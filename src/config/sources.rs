@@ -26,7 +26,13 @@ const OTHER_VARIABLES: [&str; 6] =
 const LISTS: [&str; 5] = ["peers", "cors_origins", "trusted_proxies", "tls.names", "admission.callers"];
 
 /// The settings that are true or false.
-const BOOLEANS: [&str; 2] = ["audit.stdout", "tls.enabled"];
+const BOOLEANS: [&str; 5] = [
+    "audit.stdout",
+    "tls.enabled",
+    "kubernetes.role_optional",
+    "kubernetes.access_reviews",
+    "kubernetes.delete_unlisted",
+];
 
 /// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -31,7 +31,9 @@ pub(crate) mod initial_policies;
 pub(crate) mod issuer;
 #[cfg(test)]
 mod mistake_tests;
+pub(crate) mod naming;
 pub(crate) mod policy;
+mod postponing;
 pub(crate) mod readable;
 pub(crate) mod references;
 pub(crate) mod removals;

@@ -92,6 +92,11 @@ impl Defined {
             .collect()
     }
 
+    /// Whether a document names an account, a group or a signer that these documents define, but `others` do not.
+    pub(super) fn has_needed(&self, references: &References, others: &Self) -> bool {
+        references.clients.iter().any(|(_, client)| others.missing(client).is_some() && self.missing(client).is_none())
+    }
+
     fn outside_paths(&self, references: &References) -> Vec<String> {
         let Some(document) = &references.delegated else { return Vec::new() };
         let prefix = format!("path:{document}:");

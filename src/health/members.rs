@@ -49,6 +49,9 @@ pub(crate) struct NodeStatus {
     /// Whether it is being drained.
     #[serde(default)]
     pub(crate) draining: bool,
+    /// Whether `replicas` of its StatefulSet no longer includes it. It is removed once the others have all its blobs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_surplus: bool,
     /// The approximate difference between its clock and the one of the node that responded, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) clock_off_ms: Option<u64>,
@@ -100,6 +103,11 @@ pub(crate) struct Blobs {
 }
 
 impl NodeStatus {
+    /// Whether it is surplus, has given up its vote and has stopped.
+    pub(crate) fn has_left(&self) -> bool {
+        self.is_surplus && self.role == Role::Learner && !self.reachable
+    }
+
     /// Records that its count of missing blobs proves nothing.
     pub(crate) fn distrust_counts(&mut self) {
         if let Some(blobs) = &mut self.blobs {
@@ -172,6 +180,7 @@ fn node_status(consensus: &Consensus, member: &Member, leader: Option<NodeId>, c
         blobs: pong.as_ref().map(|pong| Blobs::new(pong.blobs, consensus.has_compared(pong))),
         zone: member.seat.zone.clone(),
         draining: member.seat.draining,
+        is_surplus: consensus.is_surplus(member.id),
         clock_off_ms: consensus.clock_off_ms(member.id),
         secret: pong.map(|pong| format!("{:08x}", pong.secret)),
     }

@@ -121,6 +121,9 @@ async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, S
     node.guard.access().refresh().await?;
     node.settings.refresh(&node.consensus, &node.peers, &node.config).await;
     let (node, mut of_members) = (node.clone(), of_members::of_members(nodes));
+    if node.installation.is_some() {
+        of_members::advise_on_pods(&mut of_members, nodes);
+    }
     of_members.extend(node.settings.problems(&node.consensus.members()));
     blocking(move || Ok([of_members, of_node::of_node(&node), of_state::of_state(&node)?].concat())).await?
 }

@@ -21,7 +21,7 @@ pub(crate) fn of_members(nodes: &[NodeStatus]) -> Vec<Problem> {
             "Bring back the unreachable nodes. Only if they are lost for good, see `flotilla cluster recover --help`";
         found.push(Problem::new(ProblemKind::NoQuorum, "", message, remedy).degrading());
     }
-    for node in nodes {
+    for node in nodes.iter().filter(|node| !node.has_left()) {
         // A learner that is away or catching up does not reduce the number of failures that are tolerated. But blobs
         // that it lacks are copies that the cluster relies on.
         let (name, votes) = (&node.name, node.role != Role::Learner);
@@ -55,6 +55,23 @@ pub(crate) fn of_members(nodes: &[NodeStatus]) -> Vec<Problem> {
         ));
     }
     found
+}
+
+/// Replaces the advice for nodes that do not answer at all. In Kubernetes, their addresses are right, and no person starts them.
+pub(super) fn advise_on_pods(problems: &mut [Problem], nodes: &[NodeStatus]) {
+    for problem in problems.iter_mut().filter(|problem| problem.is(ProblemKind::NodeAway)) {
+        let mut named = nodes.iter().filter(|node| node.name == problem.subject);
+        let (Some(node), None) = (named.next(), named.next()) else { continue };
+        if node.is_surplus {
+            "It gives up its vote once the other voters are a quorum. If they do not return, raise `replicas` again"
+                .clone_into(&mut problem.remedy);
+        } else if !node.absence.as_ref().is_some_and(|absence| absence.is_running) {
+            problem.remedy = format!(
+                "Check `replicas`, `kubectl describe pod {}` and its machine. Keep its volume: it may have the only copy of images",
+                node.name
+            );
+        }
+    }
 }
 
 fn absence(node: &NodeStatus, nodes: &[NodeStatus]) -> Option<Problem> {

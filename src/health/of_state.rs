@@ -6,6 +6,7 @@ use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
 use super::of_accounts::reused_secrets;
+use crate::cluster::surplus;
 use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
 use crate::timestamp::{expiry, now};
@@ -19,6 +20,9 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     found.extend(node.hooks.problems()?);
     found.extend(node.upkeep.reporters().problems()?);
     found.extend(node.follows.problems()?);
+    found.extend(node.declared.problems());
+    found.extend(node.upkeep.running_images_unknown()?);
+    found.extend(surplus::problem(&node.consensus));
     found.extend(ending_exceptions(node)?);
     found.extend(outdated_roots(node)?);
     for (robot, ends) in

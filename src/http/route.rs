@@ -106,6 +106,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/retention/run", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]),
         Resource::new("/api/v1/documents/sync", CaughtUp, &[("POST", ADMIN)]),
+        Resource::new("/api/v1/documents/config-map", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents/{kind}/{name}", CaughtUp, &[("GET", AUDIT), ("DELETE", ADMIN)]),
         Resource::new("/api/v1/documents/{kind}/{name}/history", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/documents/{kind}/{name}/rollback", CaughtUp, &[("POST", ADMIN)]),

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::{Consensus, Task, WholeState as _};
+use flotilla_raft::{Consensus, Member, Task, WholeState as _};
 
 use super::Installation;
 use super::events::{ClusterView, Notice, Watch};
@@ -84,7 +84,8 @@ impl<Authority: Fn() -> String> Controller<Authority> {
     fn look(&self, leads: bool, replicas: usize) -> ClusterView {
         let consensus = &self.consensus;
         let members = consensus.members();
-        let draining = members.iter().find(|member| leads && member.seat.draining).map(|member| {
+        let is_wanted = |member: &&Member| leads && !consensus.is_surplus(member.id);
+        let draining = members.iter().filter(is_wanted).find(|member| member.seat.draining).map(|member| {
             // Nothing moves while the member is unreachable.
             let left = consensus.pong_of(member.id).map_or(u64::MAX, |pong| pong.blobs.held + pong.blobs.surplus);
             (member.record.name.clone(), left)
@@ -92,7 +93,8 @@ impl<Authority: Fn() -> String> Controller<Authority> {
         let has_no_pod = |name: &str| self.installation.ordinal(name).is_some_and(|ordinal| ordinal >= replicas);
         let without_pod = members
             .iter()
-            .filter(|member| leads && !consensus.reachable(member.id) && has_no_pod(&member.record.name))
+            .filter(is_wanted)
+            .filter(|member| !consensus.reachable(member.id) && has_no_pod(&member.record.name))
             .map(|member| member.record.name.clone());
         ClusterView {
             name: consensus.record().name.clone(),

@@ -37,7 +37,7 @@ pub(super) struct ClusterView {
     pub(super) problems: Vec<Problem>,
     /// The node that is being drained, and how many blobs are left on it.
     pub(super) draining: Option<(String, u64)>,
-    /// Members whose pods the StatefulSet no longer has.
+    /// Members whose pods the StatefulSet no longer has, but that are not removed, because fewer than three would remain.
     pub(super) without_pod: Vec<String>,
     /// The number of pods that the StatefulSet should have.
     pub(super) replicas: usize,
@@ -74,8 +74,8 @@ impl Watch {
             self.without_pod.clone_from(&seen.without_pod);
             let (names, size) = (seen.without_pod.join(", "), seen.replicas);
             let message = format!(
-                "these members have no pods: {names}. To remove them, run `flotilla cluster resize {size}` in the pod of another \
-                 node. To keep them, scale the StatefulSet up again"
+                "these members have no pods: {names}. They are not removed, because `replicas` is below 3. Raise it again, or \
+                 run `flotilla cluster resize {size}` in the pod of another node"
             );
             notices.push(Notice::warning("MembersWithoutPods", message));
         }

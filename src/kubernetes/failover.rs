@@ -154,7 +154,9 @@ impl Failover {
             return Ok(());
         }
         let members = self.consensus.members();
-        let names = members.iter().map(|member| member.record.name.clone());
+        // Otherwise, the pods that a smaller StatefulSet no longer has could make the unreachable ones a majority.
+        let wanted = members.iter().filter(|member| !self.consensus.has_left(member));
+        let names = wanted.map(|member| member.record.name.clone());
         let names: BTreeSet<String> = names.filter(|name| self.installation.ordinal(name).is_some()).collect();
         let pods = self.read(&names, limit).await?;
         outages.update(&self.silent_pods().into_keys().collect(), Instant::now());

@@ -26,6 +26,8 @@ pub(crate) struct Installation {
     pub(super) client: Client,
     /// The name of its StatefulSet. The names of its other objects begin with it.
     pub(super) name: String,
+    /// Whether this account may lack its Role. Otherwise, a refusal may only mean that the API server is starting.
+    is_role_optional: bool,
 }
 
 impl Installation {
@@ -38,10 +40,25 @@ impl Installation {
             tracing::warn!("kubernetes_release is set, but this is not a pod with a ServiceAccount");
             return Ok(None);
         };
-        Ok(Some(Self { client, name: name.to_owned() }))
+        Ok(Some(Self { client, name: name.to_owned(), is_role_optional: false }))
     }
 
-    fn config_maps(&self) -> Api<ConfigMap> {
+    /// Does without whatever the API server refuses, if that is wanted.
+    pub(crate) fn with_optional_role(self, is_role_optional: bool) -> Self {
+        Self { is_role_optional, ..self }
+    }
+
+    /// Whether an error only says that this account lacks a permission that it need not have.
+    pub(super) fn can_do_without(&self, error: &kube::Error) -> bool {
+        self.is_role_optional && matches!(error, kube::Error::Api(refused) if refused.code == 403)
+    }
+
+    /// The name of the ConfigMap that the nodes write.
+    pub(super) fn cluster_map(&self) -> String {
+        format!("{}-cluster", self.name)
+    }
+
+    pub(super) fn config_maps(&self) -> Api<ConfigMap> {
         Api::default_namespaced(self.client.clone())
     }
 
@@ -84,9 +101,11 @@ impl Installation {
     /// # Errors
     /// The API server does not answer, or refuses.
     pub(crate) async fn cluster(&self) -> anyhow::Result<Option<String>> {
-        let name = format!("{}-cluster", self.name);
-        let found = self.config_maps().get_opt(&name).await;
-        let found = found.with_context(|| format!("cannot read the ConfigMap {name}"))?;
+        let name = self.cluster_map();
+        let found = match self.config_maps().get_opt(&name).await {
+            Err(error) if self.can_do_without(&error) => None,
+            found => found.with_context(|| format!("cannot read the ConfigMap {name}"))?,
+        };
         Ok(found.map(|found| found.data.unwrap_or_default().remove(CLUSTER_KEY).unwrap_or_default()))
     }
 
@@ -108,14 +127,17 @@ impl Installation {
     /// # Errors
     /// The API server does not answer, or refuses.
     pub(super) async fn keep_cluster(&self, cluster_id: Uuid, authority: &str) -> anyhow::Result<()> {
-        let name = format!("{}-cluster", self.name);
+        let name = self.cluster_map();
         let data = BTreeMap::from([
             (CLUSTER_KEY.to_owned(), cluster_id.to_string()),
             // With a line end, so that the files of two clusters can be joined.
             (AUTHORITY_KEY.to_owned(), format!("{authority}\n")),
         ]);
         let maps = self.config_maps();
-        let found = maps.get_opt(&name).await.with_context(|| format!("cannot read the ConfigMap {name}"))?;
+        let found = match maps.get_opt(&name).await {
+            Err(error) if self.can_do_without(&error) => return Ok(()),
+            found => found.with_context(|| format!("cannot read the ConfigMap {name}"))?,
+        };
         let written = match found {
             Some(found) if found.data.as_ref() == Some(&data) => return Ok(()),
             Some(_) => maps.patch(&name, &PatchParams::default(), &Patch::Merge(json!({"data": data}))).await,

@@ -56,7 +56,7 @@ pub(crate) struct MirrorWatch {
 
 impl MirrorWatch {
     /// Starts to watch, and waits for the first answers or failures. `hosts` are those of the nodes; of these, the Services
-    /// in this pod's namespace are watched.
+    /// of the release are watched. Their names say in which namespace it is.
     ///
     /// # Errors
     /// This is not a pod with a token.
@@ -64,9 +64,17 @@ impl MirrorWatch {
         let mut config = Config::incluster().context("this is not a pod with the token of a ServiceAccount")?;
         config.connect_timeout = Some(ANSWER_LIMIT);
         config.read_timeout = Some(Duration::from_secs(WATCH_SECONDS.into()) + ANSWER_LIMIT);
+        let of_release = |host: &str| {
+            let (service, namespace) = host.strip_suffix(".svc")?.split_once('.')?;
+            service.starts_with(release).then(|| (service.to_owned(), namespace.to_owned()))
+        };
+        let found: Vec<(String, String)> = hosts.filter_map(of_release).collect();
+        if let Some((_, namespace)) = found.first() {
+            config.default_namespace.clone_from(namespace);
+        }
         let client = Client::try_from(config)?;
-        let suffix = format!(".{}.svc", client.default_namespace());
-        let names: Vec<String> = hosts.filter_map(|host| host.strip_suffix(&suffix)).map(str::to_owned).collect();
+        let own = found.into_iter().filter(|(_, namespace)| namespace == client.default_namespace());
+        let names: Vec<String> = own.map(|(service, _)| service).collect();
         let services = names.iter().map(|name| (name.clone(), Seen::Pending)).collect();
         let (sender, mut objects) = watch::channel(MirrorObjects { services, authority: Seen::Pending });
         for name in names {

@@ -1,6 +1,7 @@
 //! The API server of Kubernetes. No other module sends requests to it.
 
 mod controller;
+mod documents;
 mod events;
 mod failover;
 mod installation;
@@ -43,6 +44,7 @@ use tokio::time::timeout;
 use crate::documents::access::Permission;
 use crate::values::pem;
 pub(crate) use controller::Controller;
+pub(crate) use documents::Declaration;
 pub(crate) use events::Notice;
 pub(crate) use failover::{Failover, Obstacles};
 pub(crate) use installation::Installation;
@@ -51,6 +53,7 @@ use recent::Recent;
 use refusals::ListAnswers;
 pub(crate) use report::ClusterListing;
 pub(crate) use running_images::MentionedImages;
+pub(crate) use stateful_set::DOCUMENTS_ANNOTATION;
 pub(crate) use workloads::{ForbiddenLists, Workloads};
 
 /// The API group of the resource `repositories` in roles.

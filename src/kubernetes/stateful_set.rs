@@ -2,7 +2,7 @@
 
 use std::sync::Once;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim};
 use kube::Api;
@@ -14,12 +14,17 @@ use super::events::Notice;
 use super::{ANSWER_LIMIT, Installation};
 use crate::timestamp::rfc3339;
 
+/// The annotation of the StatefulSet that names the ConfigMap with its documents. Unlike a setting, it restarts no pod.
+pub(crate) const DOCUMENTS_ANNOTATION: &str = "flotilla.dev/documents";
+
 /// What the StatefulSet asks for.
 pub(crate) struct Size {
     /// The number of pods that there should be.
     pub(crate) replicas: usize,
     /// The number of pods that there are.
     pub(crate) pods: usize,
+    /// The name of the ConfigMap with the declared documents.
+    pub(super) documents: Option<String>,
     uid: String,
 }
 
@@ -54,6 +59,7 @@ impl Installation {
         Ok(kept.map(|kept| Size {
             pods: kept.status.map_or(0, |status| status.replicas).try_into().unwrap_or_default(),
             replicas: kept.spec.and_then(|spec| spec.replicas).unwrap_or(1).try_into().unwrap_or_default(),
+            documents: kept.metadata.annotations.and_then(|mut all| all.remove(DOCUMENTS_ANNOTATION)),
             uid: kept.metadata.uid.unwrap_or_default(),
         }))
     }
@@ -79,6 +85,22 @@ impl Installation {
         let claim = if_allowed(claims.get_opt(&name).await, "PersistentVolumeClaim", &WARNED[1]);
         let claim = claim.with_context(|| format!("cannot read the PersistentVolumeClaim {name}"))?;
         Ok(requested_bytes(template).max(claim.and_then(requested_bytes)))
+    }
+
+    /// Checks that this account may change the size and delete volumes, without doing either.
+    ///
+    /// # Errors
+    /// It may not, or the API server does not answer.
+    pub(crate) async fn check_may_resize(&self) -> anyhow::Result<()> {
+        let (dry_run, nothing) = (PatchParams::default().dry_run(), Patch::Merge(json!({})));
+        match self.stateful_sets().patch_scale(&self.name, &dry_run, &nothing).await {
+            Err(kube::Error::Api(refused)) if refused.code == 403 => bail!(
+                "this account may not scale the StatefulSet {}: change `replicas` instead, or set the chart's value \
+                 rbac.resize to true",
+                self.name
+            ),
+            scaled => scaled.map(drop).with_context(|| format!("cannot scale the StatefulSet {}", self.name)),
+        }
     }
 
     /// Changes the number of pods.
@@ -128,7 +150,10 @@ impl Installation {
         }))?;
         let events = Api::<Event>::default_namespaced(self.client.clone());
         let created = timeout(ANSWER_LIMIT, events.create(&PostParams::default(), &event)).await;
-        created.context("cannot create an Event: no answer")?.map(drop).context("cannot create an Event")
+        match created.context("cannot create an Event: no answer")? {
+            Err(error) if self.can_do_without(&error) => Ok(()),
+            created => created.map(drop).context("cannot create an Event"),
+        }
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Survey {
     pub(crate) not_set_up: u64,
     pub(crate) webhook: WebhookReach,
     /// `NAMESPACE/NAME` of the DaemonSet of `node-setup`.
-    pub(super) node_setup: Option<String>,
+    pub(super) node_setup: Option<NodeSetupName>,
 }
 
 /// What uses an image.
@@ -131,11 +131,34 @@ impl WebhookReach {
     }
 }
 
+/// How the DaemonSet of this installation is recognized.
+#[derive(Debug, Clone)]
+pub(super) struct NodeSetupName {
+    name: String,
+    /// The namespace of the nodes.
+    namespace: String,
+    /// The argument that it has if it is in another namespace.
+    argument: String,
+}
+
+impl NodeSetupName {
+    fn matches(&self, daemon_set: &Value) -> bool {
+        let metadata = &daemon_set["metadata"];
+        let mut arguments = items(&daemon_set["spec"]["template"]["spec"]["containers"][0]["args"]);
+        metadata["name"] == self.name
+            && (metadata["namespace"] == self.namespace || arguments.any(|argument| *argument == self.argument))
+    }
+}
+
 impl Kubernetes {
     /// A survey to which no workload has been added yet.
     pub(super) async fn empty_survey(&self) -> anyhow::Result<Survey> {
         let release = self.release.as_deref();
-        let node_setup = release.map(|release| format!("{}/{release}-node-setup", self.client.default_namespace()));
+        let node_setup = release.map(|release| NodeSetupName {
+            name: format!("{release}-node-setup"),
+            namespace: self.client.default_namespace().to_owned(),
+            argument: format!("--registry={release}.{}.svc:5000", self.client.default_namespace()),
+        });
         let webhook = match release {
             Some(release) => self.webhook_reach(release).await?,
             // The name that `flotilla policy webhooks` uses. They may have another one.
@@ -195,7 +218,7 @@ impl Survey {
     /// Adds a pod or workload, which has the specification of a pod at `place`.
     pub(super) fn add(&mut self, kind: &str, object: &Value, place: &str) {
         let spec = object.pointer(place).unwrap_or(&Value::Null);
-        if kind == "DaemonSet" && self.node_setup == Some(name_of(object)) {
+        if kind == "DaemonSet" && self.node_setup.as_ref().is_some_and(|wanted| wanted.matches(object)) {
             self.add_node_setup(spec, &object["status"]);
         }
         if !can_start(kind, object) || self.images.len() > IMAGES_MAX {

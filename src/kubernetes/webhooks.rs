@@ -5,6 +5,7 @@ use anyhow::Context as _;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use k8s_openapi::ByteString;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::Installation;
@@ -18,14 +19,14 @@ impl Installation {
     /// # Errors
     /// The API server does not answer, or refuses.
     pub(super) async fn keep_webhooks_trusted(&self, authority: &str) -> anyhow::Result<()> {
-        let authority = serde_json::to_value(ByteString(authority.into()))?;
         for kind in CONFIGURATIONS {
             let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}/{}", self.name);
             let found = match self.client.request::<Value>(Request::get(&path).body(Vec::new())?).await {
                 Err(kube::Error::Api(missing)) if missing.code == 404 => continue,
+                Err(error) if self.can_do_without(&error) => continue,
                 found => found.with_context(|| format!("cannot read {path}"))?,
             };
-            let Some(patch) = correction(&found, self.client.default_namespace(), &authority) else { continue };
+            let Some(patch) = correction(&found, self.client.default_namespace(), authority) else { continue };
             let patch = Request::patch(&path)
                 .header(CONTENT_TYPE, "application/json-patch+json")
                 .body(serde_json::to_vec(&patch)?)?;
@@ -33,7 +34,7 @@ impl Installation {
                 // It was changed or deleted in the meantime.
                 Err(kube::Error::Api(refused)) if matches!(refused.code, 404 | 409 | 422) => {}
                 patched => {
-                    patched.with_context(|| format!("cannot change {path}"))?;
+                    patched.with_context(|| format!("cannot put the cluster's authority into caBundle of {path}"))?;
                     tracing::info!(path, "set the certificate authority of the webhooks");
                 }
             }
@@ -44,12 +45,17 @@ impl Installation {
 
 /// The JSON Patch that sets the authority of webhooks in this namespace; `None` if they have it. It only applies to the
 /// object that was read.
-fn correction(found: &Value, namespace: &str, authority: &Value) -> Option<Value> {
+fn correction(found: &Value, namespace: &str, authority: &str) -> Option<Value> {
+    // A bundle from the chart's values may end with a line break.
+    let is_authority = |bundle: &Value| {
+        ByteString::deserialize(bundle).is_ok_and(|bundle| bundle.0.trim_ascii() == authority.trim().as_bytes())
+    };
     let webhooks = found["webhooks"].as_array()?.iter().enumerate();
     let wrong = webhooks.filter(|(_, webhook)| {
         let client = &webhook["clientConfig"];
-        client["service"]["namespace"] == namespace && client["caBundle"] != *authority
+        client["service"]["namespace"] == namespace && !is_authority(&client["caBundle"])
     });
+    let authority = ByteString(authority.into());
     let set = wrong.map(|(index, _)| {
         json!({"op": "add", "path": format!("/webhooks/{index}/clientConfig/caBundle"), "value": authority})
     });
@@ -69,19 +75,19 @@ mod tests {
 
     #[test]
     fn only_own_webhooks_without_the_authority_are_changed() {
-        let webhook = |namespace: &str, authority: &str| json!({"clientConfig": {"service": {"namespace": namespace}, "caBundle": authority}});
+        let webhook = |namespace: &str, authority: &str| json!({"clientConfig": {"service": {"namespace": namespace}, "caBundle": ByteString(authority.into())}});
         let mut found = json!({
             "metadata": {"uid": "u", "resourceVersion": "7"},
             "webhooks": [webhook("flotilla", "new"), webhook("other", "old"), webhook("flotilla", "old")],
         });
-        let patch = correction(&found, "flotilla", &json!("new")).expect("a patch");
+        let patch = correction(&found, "flotilla", "new").expect("a patch");
         let expected = json!([
             {"op": "test", "path": "/metadata/resourceVersion", "value": "7"},
             {"op": "test", "path": "/metadata/uid", "value": "u"},
-            {"op": "add", "path": "/webhooks/2/clientConfig/caBundle", "value": "new"},
+            {"op": "add", "path": "/webhooks/2/clientConfig/caBundle", "value": "bmV3"},
         ]);
         assert_eq!(patch, expected);
-        found["webhooks"][2]["clientConfig"]["caBundle"] = json!("new");
-        assert_eq!(correction(&found, "flotilla", &json!("new")), None);
+        found["webhooks"][2]["clientConfig"]["caBundle"] = json!(ByteString("new\n".into()));
+        assert_eq!(correction(&found, "flotilla", "new"), None);
     }
 }

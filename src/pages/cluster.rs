@@ -146,6 +146,7 @@ fn state(node: &NodeStatus) -> &'static str {
 
 fn role(node: &NodeStatus) -> &'static str {
     match node.role {
+        _ if node.has_left() => "surplus",
         _ if !node.reachable => "unreachable",
         _ if node.draining => "being drained",
         Role::Leader => "leader",

@@ -36,6 +36,8 @@ kinds! {
     CopiesMissing = "copies_missing",
     /// A node is catching up, or comparing its blobs after its start or a change of the members or the settings.
     CopiesUnchecked = "copies_unchecked",
+    /// A node that `replicas` no longer includes has stopped, but has blobs that the others need.
+    SurplusNodeNeeded = "surplus_node_needed",
     /// A node has less than `min_free` left, and refuses pushes.
     DiskFull = "disk_full",
     /// The blobs of a node have reached `storage_limit` or the size of its volume, so it refuses pushes.
@@ -98,12 +100,20 @@ kinds! {
     DocumentsNearlyFull = "documents_nearly_full",
     /// A stored document has a part without effect, or cannot be read.
     DocumentIneffective = "document_ineffective",
+    /// The ConfigMap with the declared documents has a mistake or cannot be read, so none of its changes is applied.
+    DocumentsRefused = "documents_refused",
+    /// A declared change waits for the upgrade to be complete.
+    DocumentWaiting = "document_waiting",
+    /// A declared document is not in force as it is declared: it was skipped, or changed by hand since.
+    DocumentDiffers = "document_differs",
     /// A value in a node's configuration does not do what it seems to.
     SettingIneffective = "setting_ineffective",
     /// A node cannot decide on pods, so `failurePolicy` does.
     PodsUnchecked = "pods_unchecked",
     /// A node may not list pods, workloads or their revisions, so retention and eviction may delete images that run.
     RunningImagesUnprotected = "running_images_unprotected",
+    /// A node of the Helm chart may not list pods and workloads, so retention and eviction delete nothing.
+    RunningImagesUnknown = "running_images_unknown",
     /// Another Kubernetes cluster does not report what it runs, so retention is paused.
     ClusterSilent = "cluster_silent",
     /// A node cannot take the pod of a dead node out of the Services.

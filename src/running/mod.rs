@@ -110,7 +110,12 @@ impl Running {
             }
             // Unlike a request, this can wait for a walk however long it takes.
             if let Some(kubernetes) = &this.kubernetes {
-                kubernetes.workloads(Age::Recent).await.map_err(unknown)?;
+                let workloads = kubernetes.workloads(Age::Recent).await.map_err(unknown)?;
+                // The chart's values can withhold the lists. If retention needs them, that is a problem of its own.
+                if this.config.kubernetes_release.is_some() && workloads.forbidden.check_workloads().is_err() {
+                    this.problems.lock().clear();
+                    return Ok(());
+                }
             }
             this.images(&[], None).await.map(drop)
         });

@@ -15,6 +15,7 @@ use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::image::ImageGraph;
 use crate::kubernetes::{Age, ForbiddenLists, MentionedImages, Workloads};
+use crate::problems::{Problem, ProblemKind};
 use crate::reporters::Reporter;
 use crate::reporters::followers::UsedAtFollower;
 
@@ -32,6 +33,10 @@ pub(super) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
 
 /// How long to wait for the reports of followers. One that is late does not pause retention.
 const FOLLOWERS_PATIENCE: Duration = Duration::from_secs(25);
+
+/// What to do if a node of the chart may not list all pods.
+const WITHOUT_LISTS: &str = "Grant `list` on them in all namespaces, or name a reporter of this cluster in the chart's value \
+                             retention.reporter, or accept the risk with retention.deleteUnlisted";
 
 /// What this node may not list in Kubernetes, and when it last asked.
 #[derive(Default)]
@@ -285,42 +290,68 @@ impl Upkeep {
     async fn own_workloads(&self, age: Age) -> Result<Option<Arc<Workloads>>, CollectError> {
         let Some(kubernetes) = &self.own.kubernetes else { return Ok(None) };
         let found = kubernetes.workloads(age).await.map_err(CollectError::Kubernetes)?;
-        self.note_forbidden(&found.forbidden).map_err(CollectError::Kubernetes)?;
-        Ok(Some(found))
+        self.own.permissions.lock().forbidden = found.forbidden.clone();
+        let (this, forbidden) = (self.clone(), found.forbidden.clone());
+        match blocking(move || this.why_deleting_is_paused(&forbidden)).await?? {
+            Some(reason) => Err(CollectError::Kubernetes(anyhow::anyhow!("{reason}. {WITHOUT_LISTS}"))),
+            None => Ok(Some(found)),
+        }
     }
 
-    /// Remembers what this node may not list, for [`Upkeep::why_running_images_are_unprotected`].
+    /// Why this node deletes no images until somebody acts; `None` if it does. Blocks.
+    fn why_deleting_is_paused(&self, forbidden: &ForbiddenLists) -> Result<Option<String>, StorageError> {
+        let settings = &self.config.kubernetes;
+        // Without the chart, an account may only be meant for logins, and disks would fill up if nothing were deleted.
+        if self.own.installation.is_none() || settings.delete_unlisted || forbidden.check_workloads().is_ok() {
+            return Ok(None);
+        }
+        let reason = format!("this node may not list {forbidden}");
+        let Some(name) = &settings.reporter else { return Ok(Some(reason)) };
+        let reporters = self.reporters().known()?;
+        Ok(match reporters.iter().find(|reporter| reporter.name.name() == name) {
+            Some(reporter) if reporter.head.facts.is_some() => None,
+            Some(_) => Some(format!("{reason}, and cluster/{name} has not reported yet")),
+            None => Some(format!("{reason}, and there is no document cluster/{name}")),
+        })
+    }
+
+    /// The problem that this node does not know what runs, if it has rules that delete images. Blocks.
     ///
     /// # Errors
-    /// Nothing may be deleted without these lists.
-    fn note_forbidden(&self, forbidden: &ForbiddenLists) -> anyhow::Result<()> {
-        // The chart grants these permissions. Elsewhere, an account may only be meant for logins, and disks would fill up if
-        // nothing were deleted.
-        if self.own.installation.is_some() {
-            forbidden.check_workloads()?;
+    /// Damaged data.
+    pub(crate) fn running_images_unknown(&self) -> Result<Option<Problem>, StorageError> {
+        if !self.deletes_images() {
+            return Ok(None);
         }
-        self.own.permissions.lock().forbidden = forbidden.clone();
-        Ok(())
+        let forbidden = self.own.permissions.lock().forbidden.clone();
+        Ok(self.why_deleting_is_paused(&forbidden)?.map(|reason| {
+            let message = format!("retention and eviction delete nothing, because {reason}");
+            Problem::new(ProblemKind::RunningImagesUnknown, "", message, WITHOUT_LISTS)
+        }))
     }
 
-    /// Why this node may delete images that run in Kubernetes; `None` if it does not.
+    /// Why this node may delete images that run in Kubernetes; `None` if it does not, or if that was accepted.
     pub(crate) fn why_running_images_are_unprotected(&self) -> Option<String> {
-        if !self.deletes_images() {
+        if !self.deletes_images() || self.config.kubernetes.delete_unlisted {
             return None;
         }
         if self.own.kubernetes.is_none() {
             return self.config.kubeconfig.as_ref().map(|_| "it could not use its `kubeconfig`".to_owned());
         }
         let forbidden = self.own.permissions.lock().forbidden.clone();
-        (!forbidden.is_empty()).then(|| format!("it may not list {forbidden}"))
+        let is_paused_or_reported = self.own.installation.is_some() && forbidden.check_workloads().is_err();
+        if forbidden.is_empty() || is_paused_or_reported {
+            return None;
+        }
+        Some(format!("it may not list {forbidden}"))
     }
 
     /// Finds missing permissions before the first image is deleted, and on every node, because any may become the leader.
     pub(super) async fn check_permissions(self) -> anyhow::Result<()> {
         let is_due = self.own.permissions.lock().asked.is_none_or(|at| at.elapsed() > ASK_EVERY);
         if let Some(kubernetes) = self.own.kubernetes.as_ref().filter(|_| is_due && self.deletes_images()) {
-            self.note_forbidden(&kubernetes.forbidden_lists().await?)?;
-            self.own.permissions.lock().asked = Some(Instant::now());
+            let forbidden = kubernetes.forbidden_lists().await?;
+            *self.own.permissions.lock() = ListPermissions { forbidden, asked: Some(Instant::now()) };
         }
         Ok(())
     }

@@ -23,6 +23,7 @@ mod copies;
 mod cosign;
 mod damaged_state;
 mod dashboard;
+mod declared;
 mod dev;
 mod docker29;
 mod docs;

@@ -46,7 +46,10 @@ pub(in crate::api) fn unavailable(error: anyhow::Error) -> HttpError {
 }
 
 /// Plans and makes a change again if apply has found a conflict that the plan did not foresee.
-pub(super) async fn replanning<T>(attempt: impl AsyncFn() -> Result<T, HttpError>) -> Result<T, HttpError> {
+pub(super) async fn replanning<T, F>(attempt: impl Fn() -> F) -> Result<T, HttpError>
+where
+    F: Future<Output = Result<T, HttpError>>,
+{
     for _ in 1..PLANS_MAX {
         match attempt().await {
             Err(error) if error.status_code() == StatusCode::CONFLICT => {}
@@ -64,7 +67,7 @@ pub(super) async fn commit(
     condition: Option<DocumentCondition>,
     secrets: SecretTerms,
 ) -> Result<u64, HttpError> {
-    let propose_batch = async |batch: DocumentBatch| {
+    let propose_batch = |batch: DocumentBatch| async move {
         change(node, account_changes::command(&node.consensus, batch, secrets).await.map_err(unavailable)?).await
     };
     let has_retention = put.iter().map(|document| &document.name).chain(&deleted).any(is_retention);
@@ -170,7 +173,7 @@ pub(super) async fn put_on_terms(
 ) -> Result<Vec<ChangedDocument>, HttpError> {
     node.consensus.read_barrier().await?;
     let copies = CopyChanges::take(node, &mut documents, &mut deleted, terms.copies()).await?;
-    let put = async || Box::pin(put_once(node, documents.clone(), deleted.clone(), terms)).await;
+    let put = || Box::pin(put_once(node, documents.clone(), deleted.clone(), terms));
     let mut changes = replanning(put).await?;
     changes.extend(if terms.is_dry_run { copies.results } else { end_copies(node, copies).await? });
     Ok(changes)

@@ -45,15 +45,17 @@ impl CopyChanges {
         deleted: &mut Vec<DocumentName>,
         handling: CopyHandling,
     ) -> Result<Self, HttpError> {
-        let mut names = put.iter().map(|document| &document.name).chain(deleted.iter());
-        if node.consensus.level() < level::SITES || !names.any(is_account_document) {
+        let has_accounts = put.iter().map(|document| &document.name).chain(deleted.iter()).any(is_account_document);
+        if node.consensus.level() < level::SITES || !has_accounts {
             return Ok(Self::default());
         }
         let follows = node.follows.clone();
         let mut copies = blocking_http(move || follows.copies()).await?;
         copies.retain(|name, _| is_account_document(name));
-        let put_copies = put.extract_if(.., |document| copies.contains_key(&document.name));
-        let mut changes = BTreeMap::from_iter(put_copies.map(|document| (document.name, Some(document.text))));
+        let mut changes = BTreeMap::new();
+        for document in put.extract_if(.., |document| copies.contains_key(&document.name)) {
+            changes.insert(document.name, Some(document.text));
+        }
         changes.extend(deleted.extract_if(.., |name| copies.contains_key(name)).map(|name| (name, None)));
         let registry = node.consensus.registry().clone();
         blocking_http(move || {

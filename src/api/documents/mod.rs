@@ -2,6 +2,7 @@
 
 mod applying;
 mod copies;
+pub(crate) mod declared;
 mod sync;
 
 use std::time::Duration;
@@ -48,6 +49,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
         .service(list_documents)
         .service(put_documents)
         .service(sync::sync_documents)
+        .service(declared::apply_config_map)
         .service(get_document)
         .service(delete_document)
         .service(document_history)
@@ -110,6 +112,10 @@ pub(crate) struct ChangedDocument {
 impl ChangedDocument {
     fn new(document: DocumentName, revision: u64, result: DocumentResult) -> Self {
         Self { document, revision, result, warnings: Vec::new(), text: None }
+    }
+
+    fn skipped(document: DocumentName, revision: u64, reason: String) -> Self {
+        Self { warnings: vec![reason], ..Self::new(document, revision, DocumentResult::Skipped) }
     }
 }
 
@@ -300,7 +306,7 @@ async fn delete_document(
         return Ok(changed(&node, end_copies(&node, copies).await?).await);
     }
     let condition = expected.map(DocumentCondition::At);
-    let delete = async || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default()).await;
+    let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, SecretTerms::default());
     let revision = replanning(delete).await?;
     Ok(changed(&node, vec![ChangedDocument::new(document, revision, DocumentResult::Deleted)]).await)
 }

@@ -5,7 +5,7 @@ use flotilla_raft::WholeState as _;
 use flotilla_raft::level;
 
 use super::applying::{Terms, put_on_terms};
-use super::{ChangedDocument, DocumentChanges, DocumentResult, changed, documents_or_none, refused, unchanged_since};
+use super::{ChangedDocument, DocumentChanges, changed, documents_or_none, refused, unchanged_since};
 use crate::documents::Document;
 use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning, declaring};
 use crate::http::error::{HttpError, blocking_http};
@@ -41,27 +41,54 @@ pub(super) async fn sync_documents(
     let since = unchanged_since(&request)?;
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
     let documents = documents_or_none(&node, &request, payload, true).await?;
+    let terms = SyncTerms { source, since, is_dry_run, postpones: false };
+    Ok(changed(&node, sync(&node, documents, terms).await?.changes).await)
+}
+
+/// How the documents of a source are applied.
+pub(super) struct SyncTerms {
+    pub(super) source: DocumentSource,
+    /// The revision after which none of them may have changed.
+    pub(super) since: Option<u64>,
+    pub(super) is_dry_run: bool,
+    /// Whether the rest is applied if some need an upgrade to be complete. Otherwise, nothing is.
+    pub(super) postpones: bool,
+}
+
+/// What was done with the documents of a source, or would be.
+pub(super) struct Synced {
+    pub(super) changes: Vec<ChangedDocument>,
+    /// The changes that wait for an upgrade to be complete.
+    pub(super) postponed: Vec<SyncWarning>,
+}
+
+/// Makes the documents of a source equal to these, in one change.
+pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms) -> Result<Synced, HttpError> {
+    let SyncTerms { source, since, is_dry_run, postpones } = terms;
     node.consensus.read_barrier().await?;
     let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
-    let has_no_rows = (level::SIGN_ON..level::ENDED_SECRETS).contains(&node.consensus.level());
-    let follows = node.follows.clone();
+    let (follows, in_force, level) = (node.follows.clone(), node.documents.clone(), node.consensus.level());
     let plan = move || {
         let copies = follows.copies()?;
         let mut plan = source.plan(&registry, documents, |name| copies.contains_key(name))?;
-        if has_no_rows {
+        let mut postponed = Vec::new();
+        if postpones {
+            postponed = plan.postpone(level, |documents| in_force.defined_with(&registry, documents))?;
+        }
+        if (level::SIGN_ON..level::ENDED_SECRETS).contains(&level) {
             let revocations = declaring(&registry, &plan.put)?;
             plan.put.extend(revocations);
         }
-        Ok::<_, SyncError>(plan)
+        Ok::<_, SyncError>((plan, postponed))
     };
     let plan = blocking_http(move || match plan() {
         Ok(plan) => Ok(plan),
         Err(SyncError::Storage(error)) => Err(error.into()),
         Err(SyncError::Refused(reason)) => Err(refused(reason)),
     });
-    let SyncPlan { put, deleted, warnings } = plan.await?;
+    let (SyncPlan { put, deleted, warnings }, postponed) = plan.await?;
     // With 503, a pipeline would wait for something that only a person may do.
-    if let Some(Document { name, .. }) = put.iter().find(|document| document.level > node.consensus.level()) {
+    if let Some(Document { name, .. }) = put.iter().find(|document| document.level > level) {
         return Err(HttpError::conflict(format!(
             "{name} needs the upgrade to be complete: upgrade all nodes, run `flotilla cluster upgrade`, and try again"
         )));
@@ -72,16 +99,13 @@ pub(super) async fn sync_documents(
         is_sync: true,
         ..Terms::default()
     };
-    let mut changes = put_on_terms(&node, put, deleted, terms).await?;
+    let mut changes = put_on_terms(node, put, deleted, terms).await?;
     changes.retain(|change| change.document.kind() != "revocations");
     for SyncWarning { document, reason } in warnings {
         match changes.iter_mut().find(|change| change.document == document) {
             Some(change) => change.warnings.push(reason),
-            None => {
-                let skipped = ChangedDocument::new(document, applied, DocumentResult::Skipped);
-                changes.push(ChangedDocument { warnings: vec![reason], ..skipped });
-            }
+            None => changes.push(ChangedDocument::skipped(document, applied, reason)),
         }
     }
-    Ok(changed(&node, changes).await)
+    Ok(Synced { changes, postponed })
 }

@@ -107,6 +107,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/documents", "audit"),
     ("PUT", "/api/v1/documents", "admin"),
     ("POST", "/api/v1/documents/sync", "admin"),
+    ("POST", "/api/v1/documents/config-map", "admin"),
     ("GET", "/api/v1/documents/{kind}/{name}", "audit"),
     ("DELETE", "/api/v1/documents/{kind}/{name}", "admin"),
     ("GET", "/api/v1/documents/{kind}/{name}/history", "audit"),

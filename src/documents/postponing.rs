@@ -1,0 +1,101 @@
+//! Takes out of a plan what needs an upgrade to be complete, so that the rest can take effect.
+
+use flotilla_raft::DocumentName;
+use flotilla_storage::StorageError;
+
+use super::Document;
+use super::references::Defined;
+use super::source::{SyncPlan, SyncWarning};
+
+impl SyncPlan {
+    /// Removes the documents above this level, those that name what only these define, and the deletion of what they may
+    /// replace. `defined_with` says what is defined once some documents are applied. Returns why each of them waits.
+    ///
+    /// # Errors
+    /// Those of `defined_with`.
+    pub(crate) fn postpone(
+        &mut self,
+        level: u32,
+        defined_with: impl Fn(&[Document]) -> Result<Defined, StorageError>,
+    ) -> Result<Vec<SyncWarning>, StorageError> {
+        let mut postponed = Vec::new();
+        if self.put.iter().all(|document| document.level <= level) {
+            return Ok(postponed);
+        }
+        let later = defined_with(&self.put)?;
+        for Document { name, .. } in self.put.extract_if(.., |document| document.level > level) {
+            let reason = "it is applied when the upgrade is complete, because earlier releases cannot read it";
+            postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
+        }
+        let now = defined_with(&self.put)?;
+        for Document { name, .. } in self.put.extract_if(.., |it| later.has_needed(&it.references, &now)) {
+            let reason = "it is applied when the upgrade is complete, because it refers to a document that needs that";
+            postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
+        }
+        let waiting: Vec<DocumentName> = postponed.iter().map(|warning| warning.document.clone()).collect();
+        for name in std::mem::take(&mut self.deleted) {
+            let Some(successor) = waiting.iter().find(|waiting| is_kept_for(&name, waiting)) else {
+                self.deleted.push(name);
+                continue;
+            };
+            let reason = format!(
+                "it stays in force until the upgrade is complete, because {successor} waits for that. To end it now, run \
+                 `flotilla delete {name}`"
+            );
+            postponed.push(SyncWarning { document: name, reason });
+        }
+        Ok(postponed)
+    }
+}
+
+/// Whether a document may be needed until another one is applied: that may replace it, or its former version may name it.
+fn is_kept_for(deleted: &DocumentName, waiting: &DocumentName) -> bool {
+    match (deleted.kind(), waiting.kind()) {
+        ("user" | "robot", "issuer") | ("signer", "policy") => true,
+        (deleted, waiting) => deleted == waiting,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_raft::level;
+
+    use super::*;
+    use crate::documents::parse_stored;
+
+    const ISSUER: &str = "
+kind: issuer
+name: corp
+url: https://sso.example
+audience: a
+login: {registry_url: 'https://r.example', secret: corp}
+groups: [{name: builders, claims: {team: a}}]
+";
+
+    /// What waits at the level before hooks and sign-on, and what is still deleted.
+    fn waiting_and_deleted(declared: &[&str], deleted: &[&str]) -> (Vec<String>, Vec<String>) {
+        let put = parse_stored(&declared.join("\n---\n")).unwrap();
+        let deleted = deleted.iter().map(|name| name.parse().unwrap()).collect();
+        let mut plan = SyncPlan { put, deleted, warnings: Vec::new() };
+        let defined = |documents: &[Document]| Ok(Defined::by(documents.iter().map(|it| &it.references)));
+        let waiting = plan.postpone(level::SIGN_ON - 1, defined).unwrap();
+        let waiting = waiting.iter().map(|warning| warning.document.to_string()).collect();
+        (waiting, plan.deleted.iter().map(ToString::to_string).collect())
+    }
+
+    #[test]
+    fn a_waiting_hook_keeps_no_robot() {
+        let declared = ["{kind: hook, name: a, url_file: a}", "{kind: settings}"];
+        let (waiting, deleted) = waiting_and_deleted(&declared, &["robot/ci"]);
+        assert_eq!(waiting, ["hook/a"]);
+        assert_eq!(deleted, ["robot/ci"]);
+    }
+
+    #[test]
+    fn a_waiting_issuer_keeps_the_robot_and_the_rules_that_it_replaces() {
+        let access = "{kind: access, rules: [{who: ['group:builders'], may: push, repositories: ['a/**']}]}";
+        let (waiting, deleted) = waiting_and_deleted(&[ISSUER, access], &["robot/ci", "policy/old"]);
+        assert_eq!(waiting, ["issuer/corp", "access/default", "robot/ci"]);
+        assert_eq!(deleted, ["policy/old"]);
+    }
+}
