@@ -52,7 +52,9 @@ def check(document, expected):
     if kind not in OTHERS:
         for version in VERSIONS:
             kubernetes_validate.validate(document, version, strict=True)
-    if kind == "CronJob":
+    if kind == "Pod":
+        check_restricted(document["spec"])
+    if kind in ("CronJob", "Job"):
         check_restricted(pod_template(document)["spec"])
     if kind == "DaemonSet":
         check_node_setup(document["spec"]["template"]["spec"])

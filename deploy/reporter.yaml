@@ -8,7 +8,10 @@ metadata:
   name: flotilla-reporter
   namespace: flotilla-reporter
   labels:
+    app.kubernetes.io/instance: flotilla-reporter
     app.kubernetes.io/name: flotilla-reporter
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/reporter.yaml
@@ -17,7 +20,10 @@ kind: ClusterRole
 metadata:
   name: flotilla-reporter:flotilla-reporter
   labels:
+    app.kubernetes.io/instance: flotilla-reporter
     app.kubernetes.io/name: flotilla-reporter
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 rules:
   # The images in use, and the platforms of the machines.
   - apiGroups: [""]
@@ -46,7 +52,10 @@ kind: ClusterRoleBinding
 metadata:
   name: flotilla-reporter:flotilla-reporter
   labels:
+    app.kubernetes.io/instance: flotilla-reporter
     app.kubernetes.io/name: flotilla-reporter
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -61,7 +70,10 @@ metadata:
   name: flotilla-reporter
   namespace: flotilla-reporter
   labels:
+    app.kubernetes.io/instance: flotilla-reporter
     app.kubernetes.io/name: flotilla-reporter
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 spec:
   replicas: 1
   strategy:
@@ -72,7 +84,10 @@ spec:
   template:
     metadata:
       labels:
+        app.kubernetes.io/instance: flotilla-reporter
         app.kubernetes.io/name: flotilla-reporter
+        app.kubernetes.io/part-of: flotilla
+        app.kubernetes.io/version: 0.15.0
     spec:
       serviceAccountName: flotilla-reporter
       automountServiceAccountToken: true

@@ -5,10 +5,18 @@ image:
   repository: ""
   # Default: the version of the chart. A digest can follow, as in 0.15.0@sha256:…
   tag: ""
+  # Always, IfNotPresent or Never. Default: that of Kubernetes
+  pullPolicy: ""
   # Secrets with the credentials for that registry, as in [{name: my-registry}]
   pullSecrets: []
 
-# Number of nodes. It must be odd: three survive the loss of one, five the loss of two
+# The name of all objects. Default: that of the release, followed by nameOverride or "flotilla" unless it contains that. Set these
+# before you install: another name is another, empty registry
+fullnameOverride: ""
+nameOverride: ""
+
+# Number of nodes. It must be odd: three survive the loss of one, five the loss of two. Lower it by two at a time, and not below
+# three: see docs/install/operate.md
 replicas: 3
 
 # Names and addresses that clients outside the cluster use, such as registry.example.com. The nodes' certificate is valid
@@ -41,9 +49,18 @@ secret:
 service:
   # ClusterIP, NodePort or LoadBalancer
   type: ClusterIP
+  # With 443, clients outside the cluster need no port in the names of images. Pods keep using NAME.NAMESPACE.svc:5000
+  port: 5000
   # Port on every machine if the type is NodePort, 30000 to 32767. Default: a free one
   nodePort: null
   annotations: {}
+  # As in a Service. With externalTrafficPolicy: Local, the audit log has the addresses of clients instead of machines
+  externalTrafficPolicy: ""
+  internalTrafficPolicy: ""
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  sessionAffinity: ""
+  trafficDistribution: ""
   # PreferDualStack gives it an address of each family that the cluster has. Default: one, of the cluster's first family
   ipFamilyPolicy: ""
   # As in [IPv6, IPv4]. The first one cannot be changed later
@@ -62,6 +79,9 @@ certificate:
 # effect with a `certificate` of your own: machines then use `hosts`
 nodeSetup:
   enabled: true
+  # An existing namespace for its pods, so that the one of the nodes can be `restricted`. It needs the image's pullSecrets, too.
+  # Default: that of the release
+  namespace: ""
   # Other names of the registry in images, with the port if there is one, such as registry.example.com:5000
   registries: []
   # Whether machines ask a mirrored registry, such as docker.io, if Flotilla refuses an image or does not answer
@@ -83,6 +103,24 @@ nodeSetup:
 
 # Let the ServiceAccounts of all namespaces pull all images. To allow less, use access rules instead
 podsMayPull: false
+
+# The permissions of the nodes. docs/install/permissions.md says what is lost without each
+rbac:
+  # Without it, the chart creates no role and no binding
+  create: true
+  # List the pods, workloads and machines of the whole cluster, to keep and to check the images that run
+  listWorkloads: true
+  # Ask whether roles give a ServiceAccount access to a repository
+  reviewAccess: true
+  # Scale the StatefulSet and delete its volumes, for `flotilla cluster resize`
+  resize: true
+
+# If the nodes may not list all pods, retention rules and caches delete nothing, unless one of these is set
+retention:
+  # The name under which a reporter covers this cluster. See docs/install/reporter.md
+  reporter: ""
+  # Accept that images may be deleted although they run
+  deleteUnlisted: false
 
 # Restrict the port between the nodes to the nodes
 networkPolicy:
@@ -140,12 +178,14 @@ upstreams:
   # An image with `cp` and a directory /helpers. The nodes get the static programs docker-credential-NAME in it
   helperImage: ""
 
-# The registry's documents, as a list or as one text. Each install, upgrade and rollback applies them, and deletes those that are gone.
+# The registry's documents, as a list or as one text. The nodes apply them whenever they change, and delete those that are gone.
 # `[]` deletes all that came from here, and null changes nothing. See docs/gitops.md
 documents: null
 
-# The job that applies them
+# The job that waits until they are in force, and fails the release on a mistake. Without rbac.create, it applies them itself. The
+# pod of `helm test` uses the last three values, too
 documentsJob:
+  enabled: true
   # Where it reaches the nodes. Needed with a certificate of your own
   url: ""
   podLabels: {}
@@ -190,9 +230,11 @@ admission:
   # The addresses or networks from which the API server reaches pods, such as [10.0.0.0/28]. Without them, every pod can call
   # the webhooks, and so learn which private images exist
   callers: []
+  # The cluster's certificate authority, as `flotilla ca` prints it. The nodes then need not change the webhook configurations
+  caBundle: ""
 
 # Instead of a registry, install only a reporter, which tells a registry elsewhere what this cluster runs. See
-# docs/install/reporter.md. Of the other values, it uses image, proxy, caBundle, podSecurityContext, securityContext,
+# docs/install/reporter.md. Of the other values, it uses image, rbac.create, proxy, caBundle, podSecurityContext, securityContext,
 # commonLabels, podLabels, podAnnotations, extraEnv, nodeSelector, tolerations, affinity and priorityClassName
 reporter:
   # The name of this cluster in the registry's documents. Leave it empty for a registry
@@ -229,6 +271,9 @@ commonLabels: {}
 
 # The remaining values are for the pods of the nodes
 serviceAccount:
+  create: true
+  # Default: the name of the other objects
+  name: ""
   annotations: {}
 podLabels: {}
 podAnnotations: {}

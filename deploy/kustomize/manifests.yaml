@@ -8,7 +8,10 @@ metadata:
   name: flotilla
   namespace: flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 spec:
   podSelector:
     matchLabels:
@@ -33,7 +36,10 @@ metadata:
   name: flotilla
   namespace: flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 spec:
   maxUnavailable: 1
   # Otherwise, two nodes that are not ready would keep their machines from ever being drained.
@@ -50,7 +56,10 @@ metadata:
   name: flotilla
   namespace: flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 # Only the nodes get a token: the StatefulSet asks for it.
 automountServiceAccountToken: false
 ---
@@ -61,7 +70,10 @@ kind: ClusterRole
 metadata:
   name: flotilla:flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 rules:
   # Logins with the tokens of ServiceAccounts, and permissions from roles in Kubernetes.
   - nonResourceURLs: [/openid/v1/jwks]
@@ -90,7 +102,10 @@ kind: ClusterRoleBinding
 metadata:
   name: flotilla:flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -107,7 +122,10 @@ metadata:
   name: flotilla
   namespace: flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -204,11 +222,12 @@ rules:
       - flotilla-19
       - flotilla-20
     verbs: [patch]
-  # `flotilla cluster resize` scales the StatefulSet, and deletes the volumes of removed nodes.
+  # The members follow `replicas`.
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [flotilla]
     verbs: [get]
+  # `flotilla cluster resize` scales the StatefulSet, and deletes the volumes of removed nodes.
   - apiGroups: [apps]
     resources: [statefulsets/scale]
     resourceNames: [flotilla]
@@ -271,7 +290,10 @@ metadata:
   name: flotilla
   namespace: flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -287,7 +309,10 @@ metadata:
   name: flotilla
   namespace: flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 spec:
   selector:
     app.kubernetes.io/name: flotilla
@@ -305,7 +330,10 @@ metadata:
   name: flotilla-peers
   namespace: flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
@@ -330,7 +358,10 @@ metadata:
   name: flotilla
   namespace: flotilla
   labels:
+    app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla
+    app.kubernetes.io/part-of: flotilla
+    app.kubernetes.io/version: 0.15.0
 spec:
   replicas: 3
   serviceName: flotilla-peers
@@ -348,10 +379,13 @@ spec:
   template:
     metadata:
       labels:
+        app.kubernetes.io/instance: flotilla
         app.kubernetes.io/name: flotilla
+        app.kubernetes.io/part-of: flotilla
+        app.kubernetes.io/version: 0.15.0
       annotations:
         # A changed setting restarts the pods one by one.
-        checksum/settings: 845f4c91e2c520534193857e43a571b1f6f7662b7d80f6161a740847fdacee1b
+        checksum/settings: d3e0998e2fa967fb8e43e80764c3ea88bd9080ec7f1a82d22f2cb3a5be324375
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: true
@@ -479,7 +513,10 @@ spec:
             # The first nodes start without it and create it.
             optional: true
   volumeClaimTemplates:
-    - metadata:
+    # Argo CD reports a difference if the first two are missing.
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]

@@ -1,9 +1,32 @@
-# A production registry from values alone. Replace the names in example.com and the groups with yours.
+# A production registry from values alone. Replace the names in example.com and acme, the addresses and the groups with yours.
 # The image of Flotilla itself must come from another registry.
 image: {repository: images.example.com/flotilla}
+priorityClassName: system-cluster-critical
+
+# Point this name at the load balancer. Clients must trust the authority in the ConfigMap flotilla-cluster.
 hosts: [registry.example.com]
-admission: {enabled: true}
+service: {type: LoadBalancer, port: 443, externalTrafficPolicy: Local}
+
+# With this, a cluster that is rebuilt from Git keeps its authority:
+#   flotilla secret new --name registry.example.com > cluster.secret
+#   kubectl create secret generic flotilla-secret -n flotilla --from-file=cluster.secret
+secret: {existing: flotilla-secret}
+
+# Machines get our own images, and those of the four mirrored registries, from the nodes. Only this namespace must be privileged:
+#   kubectl create namespace flotilla-machines
+#   kubectl label namespace flotilla-machines pod-security.kubernetes.io/enforce=privileged
+nodeSetup:
+  namespace: flotilla-machines
+  registries: [registry.example.com, docker.io, ghcr.io, quay.io, registry.k8s.io]
+
+# `callers` are the addresses from which the API server reaches pods.
+admission: {enabled: true, callers: [10.0.0.0/28]}
+
+# This needs the Prometheus Operator.
 monitoring: {enabled: true}
+
+# kubectl create secret generic flotilla-backup -n flotilla --from-env-file=s3.env
+backup: {enabled: true, bucket: "s3://acme-backups/registry", credentials: flotilla-backup}
 
 # kubectl create secret generic flotilla-issuers -n flotilla --from-file=corp-client
 secretFiles: {issuers: flotilla-issuers}
@@ -11,7 +34,7 @@ secretFiles: {issuers: flotilla-issuers}
 documents:
   # Mirrors: docker.io/library/nginx is cached as docker/library/nginx.
   - kind: settings
-    registry_names: ["registry.example.com:5000", "flotilla.flotilla.svc:5000"]
+    registry_names: ["registry.example.com", "flotilla.flotilla.svc:5000"]
     upstreams:
       - {images: "docker.io/**", repositories: "docker/**"}
       - {images: "ghcr.io/**", repositories: "ghcr/**"}
@@ -26,12 +49,23 @@ documents:
     url: https://sso.example.com/realms/acme
     audience: flotilla
     username: preferred_username
-    login: {registry_url: "https://registry.example.com:5000", secret: corp-client}
+    login: {registry_url: "https://registry.example.com", secret: corp-client}
     groups:
       - {name: admins, claims: {groups: platform}}
       - {name: payments, claims: {groups: payments}}
 
+  # Jobs of GitHub Actions on the main branch of acme/payments push without a stored secret.
+  - kind: issuer
+    name: github
+    url: https://token.actions.githubusercontent.com
+    audience: registry.example.com
+    groups:
+      - {name: payments-ci, claims: {repository: acme/payments, repository_owner_id: "1234567", ref: refs/heads/main}}
+
   # Everybody may use the mirrors. The payments team has its own rules below payments/.
+  #
+  # Access rules only decide about pulls. A pod of any namespace can run a private image that its machine already has, unless the
+  # API server has the admission plugin AlwaysPullImages. See docs/security.md.
   - kind: access
     delegations: [{name: payments, path: payments}]
     rules:
@@ -40,6 +74,7 @@ documents:
     name: payments
     rules:
       - {who: ["group:payments"], may: manage, repositories: ["payments/**"]}
+      - {who: ["group:payments-ci"], may: push, repositories: ["payments/**"]}
       - {who: ["serviceaccount:payments/*"], may: pull, repositories: ["payments/**"]}
 
   # The mirrors forget what nobody has pulled for a month. Images that run are never deleted.
@@ -60,5 +95,7 @@ documents:
     mode: warn
     default: deny
     rules:
-      - images: ["registry.example.com:5000/**", "flotilla.flotilla.svc:5000/**", "docker.io/library/**", "registry.k8s.io/**"]
+      - images: ["registry.example.com/**", "flotilla.flotilla.svc:5000/**", "images.example.com/flotilla"]
+        verb: approve
+      - images: ["docker.io/library/**", "ghcr.io/**", "quay.io/**", "registry.k8s.io/**"]
         verb: approve

@@ -1,7 +1,39 @@
 {{/* The name of all objects: that of the release, with “flotilla” in it. Leaves room for suffixes and hashes. */}}
 {{- define "flotilla.name" -}}
-{{- $name := contains "flotilla" .Release.Name | ternary .Release.Name (printf "%s-flotilla" .Release.Name) -}}
-{{- $name | trunc 45 | trimSuffix "-" -}}
+{{- $chart := .Values.nameOverride | default "flotilla" -}}
+{{- $name := contains $chart .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $chart) -}}
+{{- .Values.fullnameOverride | default $name | trunc 45 | trimSuffix "-" -}}
+{{- end }}
+
+{{/* The ServiceAccount of the nodes. */}}
+{{- define "flotilla.serviceAccount" -}}
+{{- (.Values.serviceAccount).name | default (include "flotilla.name" .) -}}
+{{- end }}
+
+{{/* Not empty if the chart grants a permission. Takes the chart, and a key of the value `rbac`. */}}
+{{- define "flotilla.grants" -}}
+{{- $rbac := (first .).Values.rbac | default dict -}}
+{{- if and (ne (toString $rbac.create) "false") (ne (toString (get $rbac (last .))) "false") }}true{{ end -}}
+{{- end }}
+
+{{/* Not empty if the nodes read the documents from a ConfigMap. Releases before 0.15 cannot. */}}
+{{- define "flotilla.nodesReadDocuments" -}}
+{{- $is_older := regexMatch "^v?0\\.([0-9]|1[0-4])\\.[0-9]" (toString .Values.image.tag) -}}
+{{- if and (not (kindIs "invalid" .Values.documents)) (include "flotilla.grants" (list . "create")) (not $is_older) }}true{{ end -}}
+{{- end }}
+
+{{/* The port of the Service for clients. */}}
+{{- define "flotilla.port" -}}
+{{- .Values.service.port | default 5000 | int -}}
+{{- end }}
+
+{{/* Where pods reach the Service for clients. A certificate of the operator's own is not valid for it. */}}
+{{- define "flotilla.url" -}}
+{{ include "flotilla.scheme" . }}://{{ include "flotilla.name" . }}.{{ .Release.Namespace }}.svc:{{ include "flotilla.port" . }}
+{{- end }}
+
+{{- define "flotilla.nodeSetupNamespace" -}}
+{{- .Values.nodeSetup.namespace | default .Release.Namespace -}}
 {{- end }}
 
 {{/*
@@ -14,16 +46,19 @@ app.kubernetes.io/name: {{ include "flotilla.name" . }}
 
 {{/* The labels of an object. They may change, so they must not be used in a selector or in the template of a claim. */}}
 {{- define "flotilla.labels" -}}
-{{ include "flotilla.selector" . }}
-{{- with .Values.commonLabels }}
-{{ toYaml . }}
-{{- end }}
+{{- include "flotilla.labelsWith" (list . (include "flotilla.name" .) (dict)) -}}
 {{- end }}
 
 {{/* The labels of a pod or of another object that has some of its own. Takes the chart, the name that selects it, and those. */}}
 {{- define "flotilla.labelsWith" -}}
+{{- $chart := first . -}}
+{{- $standard := dict "app.kubernetes.io/instance" $chart.Release.Name "app.kubernetes.io/version" $chart.Chart.AppVersion -}}
+{{- $_ := set $standard "app.kubernetes.io/part-of" "flotilla" -}}
+{{- $_ = set $standard "app.kubernetes.io/managed-by" $chart.Release.Service -}}
+{{- /* Without the digest that Flux appends, which would restart the nodes whenever the chart is packaged again. */ -}}
+{{- $_ = set $standard "helm.sh/chart" (printf "%s-%s" $chart.Chart.Name (splitList "+" $chart.Chart.Version | first)) -}}
 {{- $own := merge (dict "app.kubernetes.io/name" (index . 1)) (last . | default dict) -}}
-{{- include "flotilla.overlay" (list ((first .).Values.commonLabels | default dict) $own) -}}
+{{- include "flotilla.overlay" (list (merge (dict) ($chart.Values.commonLabels | default dict) $standard) $own) -}}
 {{- end }}
 
 {{- define "flotilla.secret" -}}

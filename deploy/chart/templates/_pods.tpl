@@ -61,3 +61,82 @@ registry. Nodes never use a proxy for each other or for the API server, but comm
 {{- with .secret }}secret: {secretName: {{ quote . }}, defaultMode: 288}{{ end -}}
 {{- end -}}
 {{- end }}
+
+{{/* The image of a container, and when it is pulled. */}}
+{{- define "flotilla.image" -}}
+image: {{ required "set image.repository to the name under which your machines can pull the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- with .Values.image.pullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
+{{- end }}
+
+{{/*
+A pod that runs one command with the cluster secret. Takes a map with the chart, the container's `name`, its `args`, the `url`
+of the registry, and optionally a ConfigMap with `documents`.
+*/}}
+{{- define "flotilla.commandPod" -}}
+{{- $chart := .chart -}}
+restartPolicy: Never
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- with $chart.Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with $chart.Values.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with $chart.Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+securityContext:
+  {{- include "flotilla.podSecurityContext" $chart | nindent 2 }}
+containers:
+  - name: {{ .name }}
+    {{- include "flotilla.image" $chart | nindent 4 }}
+    args: {{ toJson .args }}
+    terminationMessagePolicy: FallbackToLogsOnError
+    env:
+      - name: FLOTILLA_URL
+        value: {{ .url }}
+      - name: FLOTILLA_SECRET_FILE
+        value: /etc/flotilla/secret/cluster.secret
+      {{- with include "flotilla.outgoing" (list $chart (urlParse .url).hostname) }}
+      {{- trim . | nindent 6 }}
+      {{- end }}
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+      limits: {memory: 256Mi}
+    securityContext:
+      {{- include "flotilla.securityContext" $chart | nindent 6 }}
+    volumeMounts:
+      - name: secret
+        mountPath: /etc/flotilla/secret
+        readOnly: true
+      {{- if .documents }}
+      - name: documents
+        mountPath: /etc/flotilla/documents
+        readOnly: true
+      {{- end }}
+      {{- if include "flotilla.caBundle" $chart }}
+      - name: ca-bundle
+        mountPath: /etc/flotilla/ca-bundle
+        readOnly: true
+      {{- end }}
+volumes:
+  - name: secret
+    secret:
+      secretName: {{ include "flotilla.secret" $chart }}
+      defaultMode: 288
+  {{- with .documents }}
+  - name: documents
+    configMap:
+      name: {{ . }}
+  {{- end }}
+  {{- with include "flotilla.caBundle" $chart }}
+  - name: ca-bundle
+    {{ . }}
+  {{- end }}
+{{- end }}

@@ -45,15 +45,19 @@ webhooks:
     {{- end }}
     matchPolicy: Equivalent
     timeoutSeconds: 5
-    # The nodes add caBundle.
     clientConfig:
+      {{- with $.Values.admission.caBundle }}
+      caBundle: {{ b64enc . }}
+      {{- else }}
+      # The nodes add caBundle.
+      {{- end }}
       service: {namespace: {{ $.Release.Namespace }}, name: {{ $name }}-webhooks, path: /admission/{{ . }}, port: 8443}
     # The registry, and everything that it needs, must be able to start while the registry is down.
     namespaceSelector:
       matchExpressions:
         - key: kubernetes.io/metadata.name
           operator: NotIn
-          values: {{ concat (list $.Release.Namespace "kube-system") $.Values.admission.excludedNamespaces | uniq | toJson }}
+          values: {{ concat (list $.Release.Namespace "kube-system" (include "flotilla.nodeSetupNamespace" $)) $.Values.admission.excludedNamespaces | uniq | toJson }}
     rules:
       - operations: [CREATE, UPDATE]
         apiGroups: [""]

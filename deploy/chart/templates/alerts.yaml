@@ -32,7 +32,8 @@ spec:
           # A node without a vote does not make the cluster more tolerant.
           expr: >-
             sum(flotilla_raft_has_quorum{{ $of }})
-            <= max(flotilla_raft_members{{ $of }}) - floor((max(flotilla_raft_voters{{ $of }}) - 1) / 2)
+            <= max(flotilla_raft_members{{ $of }}) - (max(flotilla_raft_members_left{{ $of }}) or vector(0))
+            - floor((max(flotilla_raft_voters{{ $of }}) - 1) / 2)
           for: 10m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:
@@ -100,21 +101,21 @@ spec:
             summary: "A node of the registry does not check pods: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaDegraded
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"node_away|disk_lost|move_waiting|node_behind|copies_unchecked"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"node_away|disk_lost|move_waiting|node_behind|copies_unchecked|surplus_node_needed"}) > 0
           for: 15m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:
             summary: "The registry has less redundancy than it should: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaNeedsAttention
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|disk_failing|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|hook_failing|hook_gap|follow_behind|follow_stopped|logins_refused|client_over_share|robot_expiring|secret_reused|attestation_expiring|exception_ending|exception_unused|root_outdated|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|setting_ineffective|running_images_unprotected|cluster_silent|failover_slow|pod_cut_off|name_outdated|clock_differs|secrets_differ|settings_differ|panicked|task_failing"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"damage_found|disk_failing|files_vanished|disk_slow|link_slow|upstream_failing|upstream_limiting|hook_failing|hook_gap|follow_behind|follow_stopped|logins_refused|client_over_share|robot_expiring|secret_reused|attestation_expiring|exception_ending|exception_unused|root_outdated|certificate_name|quota_nearly_full|documents_nearly_full|document_ineffective|documents_refused|document_differs|setting_ineffective|running_images_unprotected|running_images_unknown|cluster_silent|failover_slow|pod_cut_off|name_outdated|clock_differs|secrets_differ|settings_differ|panicked|task_failing"}) > 0
           for: 15m
           labels: {severity: warning, namespace: {{ .Release.Namespace }}}
           annotations:
             summary: "The registry has a problem: {{ $problem }}."
             description: "`{{ $run }} status` says what is wrong, and what to do."
         - alert: FlotillaUpgradeWaiting
-          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"upgrade_waiting"}) > 0
+          expr: max by (name) (flotilla_problems{{ trimSuffix "}" $of }}, name=~"document_waiting|upgrade_waiting"}) > 0
           for: 3d
           labels: {severity: info, namespace: {{ .Release.Namespace }}}
           annotations:

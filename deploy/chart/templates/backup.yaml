@@ -2,7 +2,7 @@
 {{- $name := include "flotilla.name" . -}}
 {{- if eq (empty .Values.backup.bucket) (empty .Values.backup.claim) }}{{ fail "backup: set either bucket or claim" }}{{ end -}}
 {{- $archive := .Values.backup.bucket | default "/backup" -}}
-{{- $url := .Values.backup.url | default (printf "%s://%s.%s.svc:5000" (include "flotilla.scheme" .) $name .Release.Namespace) -}}
+{{- $url := .Values.backup.url | default (include "flotilla.url" .) -}}
 {{- if and (include "flotilla.certificate" .) (not .Values.backup.url) }}{{ fail "backup: set url to one that the certificate is valid for" }}{{ end -}}
 # Exports all images, users, rules and settings. docs/backup.md says how to restore them.
 apiVersion: batch/v1
@@ -47,7 +47,7 @@ spec:
             {{- include "flotilla.podSecurityContext" . | nindent 12 }}
           containers:
             - name: export
-              image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+              {{- include "flotilla.image" . | nindent 14 }}
               args: {{ list "export" "--everything" (printf "--keep=%d" (int .Values.backup.keep)) $archive | toJson }}
               env:
                 - name: FLOTILLA_URL

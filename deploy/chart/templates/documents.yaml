@@ -19,8 +19,6 @@
 {{- $name := include "flotilla.name" . -}}
 {{- /* With --reuse-values, an upgrade has no defaults for new values. */ -}}
 {{- $job := .Values.documentsJob | default dict -}}
-{{- $url := $job.url | default (printf "%s://%s.%s.svc:5000" (include "flotilla.scheme" .) $name .Release.Namespace) -}}
-{{- if and (include "flotilla.certificate" .) (not $job.url) }}{{ fail "documentsJob: set url to one that the certificate is valid for" }}{{ end -}}
 {{- $text := .Values.documents -}}
 {{- if kindIs "slice" $text -}}
 {{- include "flotilla.checkTexts" (list "documents" $text) -}}
@@ -28,8 +26,19 @@
 {{- range $text }}{{ $texts = append $texts (toYaml .) }}{{ end -}}
 {{- $text = join "\n---\n" $texts | default "[]" -}}
 {{- end -}}
+{{- $files := printf "%s-documents" $name -}}
+{{- $pod := dict "chart" . "name" "apply" "url" ($job.url | default (include "flotilla.url" .)) -}}
+{{- $has_job := ne (toString $job.enabled) "false" -}}
+{{- if include "flotilla.nodesReadDocuments" . -}}
+{{- $_ := set $pod "args" (list "apply" "--config-map" "--if-changed" "--wait=10m") -}}
+{{- else -}}
+{{- if not $has_job }}{{ fail "documentsJob.enabled: only the job can apply the documents without rbac.create, or with an image before 0.15" }}{{ end -}}
 {{- /* A kubelet may have cached an earlier version of a ConfigMap with the same name. */ -}}
-{{- $files := printf "%s-documents-%s" $name (sha256sum $text | trunc 8) -}}
+{{- $files = printf "%s-%s" $files (sha256sum $text | trunc 8) -}}
+{{- $_ := set $pod "documents" $files -}}
+{{- $_ = set $pod "args" (list "apply" "--file=/etc/flotilla/documents/documents.yaml" "--prune" "--source=helm" "--yes" "--wait=10m") -}}
+{{- end -}}
+# Whoever can change this is an administrator of the registry.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -39,9 +48,11 @@ metadata:
     {{- include "flotilla.labels" . | nindent 4 }}
 data:
   documents.yaml: {{ toJson $text }}
+{{- if $has_job }}
+{{- if and (include "flotilla.certificate" .) (not $job.url) }}{{ fail "documentsJob: set url to one that the certificate is valid for, or enabled to false" }}{{ end }}
 ---
-# Applies the documents, and deletes those that an earlier release had. The webhooks never see this namespace, so no policy can
-# deny the job that would correct it.
+# Ends once the documents are in force, and fails the release if they have a mistake. The webhooks never see this namespace, so
+# no policy can deny it.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -53,6 +64,7 @@ metadata:
     helm.sh/hook: post-install,post-upgrade,post-rollback
     # It stays, so that its log can be read.
     helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 2
   # A mistake in a document would be the same the next time.
@@ -71,63 +83,6 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      restartPolicy: Never
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        {{- include "flotilla.podSecurityContext" . | nindent 8 }}
-      containers:
-        - name: apply
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-          args: [apply, --file=/etc/flotilla/documents/documents.yaml, --prune, --source=helm, --yes, --wait=10m]
-          terminationMessagePolicy: FallbackToLogsOnError
-          env:
-            - name: FLOTILLA_URL
-              value: {{ $url }}
-            - name: FLOTILLA_SECRET_FILE
-              value: /etc/flotilla/secret/cluster.secret
-            {{- with include "flotilla.outgoing" (list . (urlParse $url).hostname) }}
-            {{- trim . | nindent 12 }}
-            {{- end }}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-            limits: {memory: 256Mi}
-          securityContext:
-            {{- include "flotilla.securityContext" . | nindent 12 }}
-          volumeMounts:
-            - name: documents
-              mountPath: /etc/flotilla/documents
-              readOnly: true
-            - name: secret
-              mountPath: /etc/flotilla/secret
-              readOnly: true
-            {{- if include "flotilla.caBundle" . }}
-            - name: ca-bundle
-              mountPath: /etc/flotilla/ca-bundle
-              readOnly: true
-            {{- end }}
-      volumes:
-        - name: documents
-          configMap:
-            name: {{ $files }}
-        - name: secret
-          secret:
-            secretName: {{ include "flotilla.secret" . }}
-            defaultMode: 288
-        {{- with include "flotilla.caBundle" . }}
-        - name: ca-bundle
-          {{ . }}
-        {{- end }}
+      {{- include "flotilla.commandPod" $pod | nindent 6 }}
+{{- end }}
 {{- end }}

@@ -14,7 +14,7 @@ spec:
   rules:
     - backendRefs:
         - name: {{ $name }}
-          port: 5000
+          port: {{ include "flotilla.port" . }}
       # A push of a large layer takes as long as it takes.
       timeouts:
         request: 0s

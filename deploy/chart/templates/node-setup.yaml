@@ -2,6 +2,7 @@
 {{- $name := include "flotilla.name" . -}}
 {{- $scheme := include "flotilla.scheme" . -}}
 {{- $values := .Values.nodeSetup -}}
+{{- $namespace := include "flotilla.nodeSetupNamespace" . -}}
 {{- /* An image of another release ignores the variables below, but may not have the probe. */ -}}
 {{- $has_probe := hasPrefix .Chart.AppVersion (toString (.Values.image.tag | default .Chart.AppVersion)) -}}
 # Configures containerd on every machine. Machines cannot resolve the names of Services, so they use the addresses of the
@@ -10,7 +11,7 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ $name }}-node-setup
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ $namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
 spec:
@@ -50,7 +51,7 @@ spec:
         - name: node-setup
           # `kubectl describe pod` shows why a node did not start.
           terminationMessagePolicy: FallbackToLogsOnError
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          {{- include "flotilla.image" . | nindent 10 }}
           args:
             - node-setup
             - --watch
@@ -133,12 +134,22 @@ spec:
             medium: Memory
         {{- if eq $scheme "https" }}
         # The nodes create it. It contains the certificate that clients must trust, and no secret. It is only read
-        # from here while the API server does not answer, so the pod does not wait for it.
+        # from here while the API server does not answer, so the pod does not wait for it. Another namespace has none.
         - name: ca
           configMap:
             name: {{ $name }}-cluster
             optional: true
         {{- end }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}-node-setup
+  namespace: {{ $namespace }}
+  labels:
+    {{- include "flotilla.labels" . | nindent 4 }}
+automountServiceAccountToken: false
+{{- if include "flotilla.grants" (list . "create") }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -178,7 +189,8 @@ roleRef:
   kind: Role
   name: {{ $name }}-node-setup
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}-node-setup, namespace: {{ quote .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $name }}-node-setup, namespace: {{ quote $namespace }}}
+{{- end }}
 {{- range until (int .Values.replicas) }}
 ---
 apiVersion: v1

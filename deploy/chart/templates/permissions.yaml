@@ -1,10 +1,12 @@
 {{- if include "flotilla.isRegistry" . -}}
 {{- $name := include "flotilla.name" . -}}
-{{- $subject := printf "- {kind: ServiceAccount, name: %s, namespace: %s}" $name .Release.Namespace -}}
+{{- $account := include "flotilla.serviceAccount" . -}}
+{{- $subject := printf "- {kind: ServiceAccount, name: %s, namespace: %s}" $account .Release.Namespace -}}
+{{- if ne (toString (.Values.serviceAccount).create) "false" }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $name }}
+  name: {{ $account }}
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
@@ -14,6 +16,8 @@ metadata:
   {{- end }}
 # Only the nodes get a token: the StatefulSet asks for it.
 automountServiceAccountToken: false
+{{- end }}
+{{- if include "flotilla.grants" (list . "create") }}
 ---
 # The nodes create the cluster secret if it is missing. Kubernetes cannot limit `create` to a name.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -40,6 +44,12 @@ rules:
     resources: [configmaps]
     resourceNames: [{{ $name }}-cluster]
     verbs: [get, patch]
+  {{- if include "flotilla.nodesReadDocuments" . }}
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [{{ $name }}-documents]
+    verbs: [get]
+  {{- end }}
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
@@ -62,11 +72,13 @@ rules:
       {{- end }}
     verbs: [{{ $verb }}]
   {{- end }}
-  # `flotilla cluster resize` scales the StatefulSet, and deletes the volumes of removed nodes.
+  # The members follow `replicas`.
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [{{ $name }}]
     verbs: [get]
+  {{- if include "flotilla.grants" (list . "resize") }}
+  # `flotilla cluster resize` scales the StatefulSet, and deletes the volumes of removed nodes.
   - apiGroups: [apps]
     resources: [statefulsets/scale]
     resourceNames: [{{ $name }}]
@@ -78,6 +90,7 @@ rules:
       - data-{{ $name }}-{{ $ordinal }}
       {{- end }}
     verbs: [delete]
+  {{- end }}
   # A node keeps its blobs within the size of its claim, which may have been expanded.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -100,6 +113,9 @@ roleRef:
   name: {{ $name }}
 subjects:
   {{ $subject }}
+{{- $reviews := include "flotilla.grants" (list . "reviewAccess") }}
+{{- $lists := include "flotilla.grants" (list . "listWorkloads") }}
+{{- if or $reviews $lists .Values.admission.enabled }}
 ---
 # Its name contains the namespace, so that two namespaces can have a release of the same name.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -109,12 +125,15 @@ metadata:
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
 rules:
+  {{- if $reviews }}
   # Logins with the tokens of ServiceAccounts, and permissions from roles in Kubernetes.
   - nonResourceURLs: [/openid/v1/jwks]
     verbs: [get]
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]
+  {{- end }}
+  {{- if $lists }}
   # Retention rules never delete images that run in the cluster.
   - apiGroups: [""]
     resources: [pods, podtemplates, replicationcontrollers]
@@ -129,12 +148,13 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list]
+  {{- end }}
   {{- if .Values.admission.enabled }}
   # The API server must trust the webhooks, whose certificate comes from the cluster secret.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
     resourceNames: [{{ $name }}]
-    verbs: [get, patch]
+    verbs: [get{{ if not .Values.admission.caBundle }}, patch{{ end }}]
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -149,4 +169,6 @@ roleRef:
   name: {{ .Release.Namespace }}:{{ $name }}
 subjects:
   {{ $subject }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -12,9 +12,11 @@
 {{- $roles = append $roles (dict "suffix" "node-setup" "account" $account "rule" $rule) -}}
 {{- end -}}
 {{- if .Values.podsMayPull -}}
+{{- if not (include "flotilla.grants" (list . "reviewAccess")) }}{{ fail "podsMayPull needs rbac.create and rbac.reviewAccess. Use access rules for serviceaccount:NAMESPACE/* instead" }}{{ end -}}
 {{- $rule := dict "apiGroups" (list "flotilla") "resources" (list "repositories") "verbs" (list "pull") -}}
 {{- $roles = append $roles (dict "suffix" "pull" "group" "system:serviceaccounts" "rule" $rule) -}}
 {{- end -}}
+{{- if not (include "flotilla.grants" (list . "create")) }}{{ $roles = list }}{{ end -}}
 {{- range $roles }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -40,15 +42,6 @@ subjects:
   {{- if .group }}
   - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: {{ quote .group }}}
   {{- else }}
-  - {kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote $.Release.Namespace }}}
----
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ .account }}
-  namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "flotilla.labels" $ | nindent 4 }}
-automountServiceAccountToken: false
+  - {kind: ServiceAccount, name: {{ .account }}, namespace: {{ include "flotilla.nodeSetupNamespace" $ | quote }}}
   {{- end }}
 {{- end }}

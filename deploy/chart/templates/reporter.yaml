@@ -27,6 +27,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 automountServiceAccountToken: false
+{{- if include "flotilla.grants" (list . "create") }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -68,6 +69,7 @@ roleRef:
   name: {{ .Release.Namespace }}:{{ $name }}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }}}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -108,7 +110,7 @@ spec:
         {{- include "flotilla.podSecurityContext" . | nindent 8 }}
       containers:
         - name: reporter
-          image: {{ required "set image.repository to the name under which your machines can pull the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          {{- include "flotilla.image" . | nindent 10 }}
           args: [reporter, run]
           terminationMessagePolicy: FallbackToLogsOnError
           env:

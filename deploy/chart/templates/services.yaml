@@ -1,5 +1,6 @@
 {{- if include "flotilla.isRegistry" . -}}
 {{- $name := include "flotilla.name" . -}}
+{{- if and .Values.service.externalTrafficPolicy (eq .Values.service.type "ClusterIP") }}{{ fail "service.externalTrafficPolicy needs the type NodePort or LoadBalancer" }}{{ end -}}
 # For clients: sends requests to any node that is ready.
 apiVersion: v1
 kind: Service
@@ -16,6 +17,11 @@ spec:
   {{- if ne .Values.service.type "ClusterIP" }}
   type: {{ .Values.service.type }}
   {{- end }}
+  {{- range $field := list "externalTrafficPolicy" "internalTrafficPolicy" "loadBalancerClass" "loadBalancerSourceRanges" "sessionAffinity" "trafficDistribution" }}
+  {{- with get $.Values.service $field }}
+  {{- dict $field . | toYaml | nindent 2 }}
+  {{- end }}
+  {{- end }}
   {{- with .Values.service.ipFamilyPolicy }}
   ipFamilyPolicy: {{ . }}
   {{- end }}
@@ -27,7 +33,7 @@ spec:
     {{- include "flotilla.selector" . | nindent 4 }}
   ports:
     - name: http
-      port: 5000
+      port: {{ include "flotilla.port" . }}
       targetPort: http
       appProtocol: {{ include "flotilla.scheme" $ }}
       {{- with .Values.service.nodePort }}

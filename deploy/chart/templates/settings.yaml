@@ -36,6 +36,19 @@ data:
   {{- if hasKey $.Values.settings "FLOTILLA_TRUSTED_PROXIES" }}{{ fail "set either trustedProxies or settings.FLOTILLA_TRUSTED_PROXIES" }}{{ end }}
   FLOTILLA_TRUSTED_PROXIES: {{ join "," . | quote }}
   {{- end }}
+  {{- /* Earlier releases refuse these variables, so they are only set if they differ from their defaults. */}}
+  {{- if eq (toString (.Values.rbac).create) "false" }}
+  FLOTILLA_KUBERNETES_ROLE_OPTIONAL: "true"
+  {{- end }}
+  {{- if eq (toString (.Values.rbac).reviewAccess) "false" }}
+  FLOTILLA_KUBERNETES_ACCESS_REVIEWS: "false"
+  {{- end }}
+  {{- with (.Values.retention).reporter }}
+  FLOTILLA_KUBERNETES_REPORTER: {{ quote . }}
+  {{- end }}
+  {{- if (.Values.retention).deleteUnlisted }}
+  FLOTILLA_KUBERNETES_DELETE_UNLISTED: "true"
+  {{- end }}
   {{- range $key, $value := .Values.settings }}
   {{- /* Helm reads numbers as floats, and would write 1000000 as 1e+06. */}}
   {{ $key }}: {{ kindIs "float64" $value | ternary (int64 $value | toString) (toString $value) | quote }}

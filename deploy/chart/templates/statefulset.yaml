@@ -14,6 +14,11 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "flotilla.labels" . | nindent 4 }}
+  {{- if include "flotilla.nodesReadDocuments" . }}
+  annotations:
+    # The nodes apply this ConfigMap whenever it changes.
+    flotilla.dev/documents: {{ $name }}-documents
+  {{- end }}
 spec:
   replicas: {{ int .Values.replicas }}
   serviceName: {{ $name }}-peers
@@ -39,7 +44,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ include "flotilla.serviceAccount" . }}
       automountServiceAccountToken: true
       enableServiceLinks: false
       # Five seconds before SIGTERM, then up to 90 until the other nodes can do without this one, and 90 for requests.
@@ -110,7 +115,7 @@ spec:
         - name: flotilla
           # `kubectl describe pod` shows why a node did not start.
           terminationMessagePolicy: FallbackToLogsOnError
-          image: {{ required "set image.repository to the name under which your machines can pull the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          {{- include "flotilla.image" . | nindent 10 }}
           args: [serve]
           envFrom:
             - configMapRef:
@@ -276,7 +281,10 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
-    - metadata:
+    # Argo CD reports a difference if the first two are missing.
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
