@@ -117,13 +117,12 @@ simulate: simulation ## Run clusters in simulated time until a seed fails or you
 chaos: gate ## The same as `make gate`
 
 CHAOS := cargo run --release --locked --package chaos-tests --
-SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade 'upgrade --from former' scaling lost-volume drain power-cut \
-	api-server clusters pod-logins backups documents uninstall models manual ipv6 random-user
+SCENARIOS ?= dead-machine 'dead-machine --machines 5' upgrade 'upgrade --from former' scaling shrinking lost-volume drain power-cut \
+	api-server clusters pod-logins backups documents argo second-site restricted uninstall models manual ipv6 random-user
 IMAGE = $(TARGET_DIR)/image/flotilla-$(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml).tar
 
 chaos-kubernetes: tools former image ## Run the image in a real Kubernetes cluster, without a record (SCENARIOS='drain ipv6')
 	cargo build --release --locked --bin flotilla
-	tests/tools/build-release 0.13.0
 	tests/tools/build-release previous
 	for scenario in $(SCENARIOS); do $(CHAOS) kubernetes $$scenario --image $(IMAGE) || exit 1; done
 

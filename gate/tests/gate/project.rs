@@ -72,6 +72,8 @@ fn every_scenario_is_in_a_step() -> Result<()> {
     let mut commands = scenarios("chaos-tests/src/main.rs")?;
     let in_kubernetes = scenarios("chaos-tests/src/scenarios/kubernetes/mod.rs")?;
     commands.extend(in_kubernetes.iter().map(|name| format!("kubernetes {name}")));
+    // Its controllers take too long to build.
+    commands.retain(|command| command != "kubernetes flux");
     // `make release` runs the scenario that needs the program for arm64.
     let in_release = read("deploy/try-release")?;
     ensure!(is_run(&steps, "make release"));

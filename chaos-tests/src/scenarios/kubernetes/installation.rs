@@ -50,22 +50,52 @@ pub(super) struct Installation {
 pub(super) struct Login {
     /// Uses the Service, with a new connection for each request.
     pub(super) client: Client,
-    authority: String,
-    password: String,
+    /// The name of its StatefulSet and its Service.
+    pub(super) release: &'static str,
+    pub(super) authority: String,
+    pub(super) password: String,
 }
 
 impl Login {
     /// A client of the Service or the pod with this address.
     pub(super) fn at(&self, address: &Value) -> anyhow::Result<Client> {
-        client(&self.authority, &self.password, address)
+        client(self.release, &self.authority, &self.password, address)
+    }
+
+    /// The problems in the status with this name, as text.
+    pub(super) async fn problems(&self, name: &str) -> anyhow::Result<String> {
+        let status = self.client.get("/api/v1/cluster").await?.expect(&[200])?.json();
+        let named = status["problems"].as_array().into_iter().flatten().filter(|problem| problem["name"] == name);
+        Ok(named.map(|problem| format!("{}. {}\n", problem["message"], problem["remedy"])).collect())
+    }
+
+    /// Waits for a problem with this name that contains these words.
+    pub(super) async fn has_problem(&self, name: &str, words: &str) -> anyhow::Result<()> {
+        patiently(SOON, &format!("the problem {name} mentions {words}"), async || {
+            let problems = self.problems(name).await?;
+            ensure!(problems.contains(words), "it says {problems:?}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Waits until no problem has this name.
+    pub(super) async fn has_no_problem(&self, name: &str) -> anyhow::Result<()> {
+        patiently(SOON, &format!("the problem {name} ends"), async || {
+            let problems = self.problems(name).await?;
+            ensure!(problems.is_empty(), "{problems}");
+            Ok(())
+        })
+        .await
     }
 }
 
-fn client(authority: &str, password: &str, address: &Value) -> anyhow::Result<Client> {
+fn client(release: &str, authority: &str, password: &str, address: &Value) -> anyhow::Result<Client> {
     let address = SocketAddr::new(address.as_str().context("no address")?.parse()?, 5000);
+    let host = format!("{release}.flotilla.svc");
     let http = http().tls_certs_only([reqwest::Certificate::from_pem(authority.as_bytes())?]);
-    let http = http.resolve("flotilla.flotilla.svc", address).pool_max_idle_per_host(0).build()?;
-    let client = Client::over(http, vec![format!("https://{REGISTRY}")]);
+    let http = http.resolve(&host, address).pool_max_idle_per_host(0).build()?;
+    let client = Client::over(http, vec![format!("https://{host}:5000")]);
     Ok(client.with_timeout(REQUEST_TIMEOUT).logged_in("alice", password))
 }
 
@@ -97,7 +127,7 @@ impl Installation {
         self.kubectl_with(&["create", "-f", "-"], objects).await.map(drop)
     }
 
-    async fn kubectl_with(&self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
+    pub(super) async fn kubectl_with(&self, arguments: &[&str], input: &str) -> anyhow::Result<String> {
         let arguments = [&["--namespace", "flotilla"], arguments].concat();
         let said = self.cluster.kubernetes.kubectl_with(&arguments, input).await?;
         ensure!(said.done && !said.err.contains("Warning"), "kubectl {}: {}", arguments.join(" "), said.err);
@@ -106,14 +136,50 @@ impl Installation {
 
     /// Runs a command of Flotilla in the first pod.
     pub(super) async fn flotilla(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        self.kubectl(&[&["exec", "flotilla-0", "--", "/flotilla"], arguments].concat()).await
+        self.flotilla_in("flotilla-0", arguments).await
+    }
+
+    pub(super) async fn flotilla_in(&self, pod: &str, arguments: &[&str]) -> anyhow::Result<String> {
+        self.kubectl(&[&["exec", pod, "--", "/flotilla"], arguments].concat()).await
     }
 
     pub(super) async fn helm(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        self.helm_output(arguments).await.map(drop)
+    }
+
+    /// Installs or upgrades a release of today's chart with these values, and further arguments of Helm.
+    pub(super) async fn release(&self, name: &str, values: &Value, arguments: &[&str]) -> anyhow::Result<()> {
+        let file = self.cluster.path("values.json");
+        fs::write(&file, values.to_string())?;
+        let file = format!("--values={}", file.display());
+        let upgrade = ["upgrade", "--install", "--create-namespace", "--force-conflicts", name, &CHART, &file];
+        self.helm(&[&upgrade, arguments, &["--set=image.repository=localhost/flotilla"]].concat()).await
+    }
+
+    /// Creates the namespace, and the Secret `flotilla-secret` with a new cluster secret.
+    pub(super) async fn create_secret(&self) -> anyhow::Result<()> {
+        let secret = printed(&["secret", "new", "--name", "registry.example.com"]).await?;
+        self.kubectl(&["create", "namespace", "flotilla"]).await?;
+        let literal = format!("--from-literal=cluster.secret={secret}");
+        self.kubectl(&["create", "secret", "generic", "flotilla-secret", &literal]).await.map(drop)
+    }
+
+    /// Waits for an Event with this reason that contains these words.
+    pub(super) async fn has_event(&self, reason: &str, words: &str) -> anyhow::Result<()> {
+        patiently(SOON, &format!("an Event {reason} mentions {words}"), async || {
+            let selector = format!("--field-selector=reason={reason}");
+            let messages = self.kubectl(&["get", "events", &selector, "-o=jsonpath={.items[*].message}"]).await?;
+            ensure!(messages.contains(words), "they say {messages:?}");
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn helm_output(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let arguments = [&["--namespace", "flotilla"], arguments].concat();
         let said = self.cluster.kubernetes.run(&self.helm, &arguments, "").await?;
         ensure!(said.done && !said.err.to_lowercase().contains("warn"), "helm {}: {}", arguments.join(" "), said.err);
-        Ok(())
+        Ok(said.out)
     }
 
     /// Installs a chart with these values, as in `a=1,b=2`, or upgrades to it. Does not wait.
@@ -159,11 +225,16 @@ impl Installation {
     }
 
     pub(super) async fn log_in(&self, password: String) -> anyhow::Result<Login> {
-        let authority = self.flotilla(&["ca"]).await?;
-        let service = self.get("/api/v1/namespaces/flotilla/services/flotilla").await?;
-        let client = client(&authority, &password, &service["spec"]["clusterIP"])?;
+        self.log_in_at("flotilla", password).await
+    }
+
+    /// Logs in at a release in the same namespace.
+    pub(super) async fn log_in_at(&self, release: &'static str, password: String) -> anyhow::Result<Login> {
+        let authority = self.flotilla_in(&format!("{release}-0"), &["ca"]).await?;
+        let service = self.get(&format!("/api/v1/namespaces/flotilla/services/{release}")).await?;
+        let client = client(release, &authority, &password, &service["spec"]["clusterIP"])?;
         patiently(SOON, "the Service answers", async || Ok(client.get("/v2/").await?.expect(&[200])?)).await?;
-        Ok(Login { client, authority, password })
+        Ok(Login { client, release, authority, password })
     }
 
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -269,6 +340,13 @@ impl Installation {
         })
         .await
     }
+}
+
+/// What the program under test prints on this computer.
+pub(super) async fn printed(arguments: &[&str]) -> anyhow::Result<String> {
+    let output = tokio::process::Command::new(binary()?).args(arguments).output().await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Waits until this many nodes vote and have all their blobs.

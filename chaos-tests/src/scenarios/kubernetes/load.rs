@@ -36,8 +36,13 @@ pub(super) struct Load {
 
 impl Load {
     pub(super) async fn start(on: &Installation, login: &Login) -> anyhow::Result<Self> {
+        Self::start_named(on, login, "pods").await
+    }
+
+    /// With repositories that no load of another name uses.
+    pub(super) async fn start_named(on: &Installation, login: &Login, name: &str) -> anyhow::Result<Self> {
         let (history, is_over) = (Arc::default(), Arc::default());
-        let pushes = Pushes::by((0..WORKERS).map(|_| login.client.clone()), &history, on.seed, "pods", PACE);
+        let pushes = Pushes::by((0..WORKERS).map(|_| login.client.clone()), &history, on.seed, name, PACE);
         let puller = tokio::spawn(pull_all(login.client.clone(), Arc::clone(&history), Arc::clone(&is_over)));
         let load = Self { history, pushes, is_over, puller };
         load.pushes_continue().await?;
@@ -94,7 +99,7 @@ impl Acknowledged {
     /// Each pod serves every image whose push was acknowledged.
     pub(super) async fn is_on_every_pod(&self, on: &Installation, login: &Login) -> anyhow::Result<()> {
         let mut pods = Vec::new();
-        for pod in on.pods("flotilla").await? {
+        for pod in on.pods(login.release).await? {
             let name = pod["metadata"]["name"].as_str().context("a name")?;
             pods.push((name.to_owned(), login.at(&pod["status"]["podIP"])?));
         }

@@ -1,10 +1,12 @@
 //! The Helm chart in a real Kubernetes cluster ([`crate::machines`]). Each scenario gets a new cluster.
 
+mod argo;
 mod backups;
 mod clusters;
 mod dead_machine;
 mod documents;
 mod faults;
+mod flux;
 mod installation;
 mod load;
 mod manual;
@@ -13,6 +15,11 @@ mod operations;
 mod permissions;
 mod platforms;
 mod pod_logins;
+mod recipes;
+mod restricted;
+mod robots;
+mod second_site;
+mod shrinking;
 mod webhooks;
 
 use std::path::PathBuf;
@@ -52,6 +59,8 @@ enum Scenario {
     Upgrade,
     /// From three nodes to five, three, one and three.
     Scaling,
+    /// `replicas` is lowered under load: from seven to three, with the first node down, by mistake, and with an only copy.
+    Shrinking,
     /// One volume is lost under load, and then all of them.
     LostVolume,
     /// A machine is drained under load. The disruption budget protects the others.
@@ -66,8 +75,16 @@ enum Scenario {
     PodLogins,
     /// The CronJob writes a backup, from which a new installation is restored.
     Backups,
-    /// Install, upgrade and rollback each leave exactly the documents of the chart's values.
+    /// The declared documents arrive during an upgrade and while a machine is off. Mistakes and changes by hand are reported.
     Documents,
+    /// The steps of Argo CD, for the `Application` in the manual.
+    Argo,
+    /// The controllers of Flux, with the objects in the manual. Needs `tests/tools/build-flux`.
+    Flux,
+    /// A second release follows the first, and they switch over and back.
+    SecondSite,
+    /// The nodes run without roles, and then with narrow ones and `node-setup` in another namespace.
+    Restricted,
     /// Uninstalling leaves nothing on the machines, and installing again brings the images back.
     Uninstall,
     /// A pod mounts a model that the nodes fetch with the password from a credential helper.
@@ -117,6 +134,11 @@ async fn run(scenario: Scenario, on: &mut Installation, image: Option<PathBuf>, 
         Scenario::PodLogins => pod_logins::pod_logins(on).await,
         Scenario::Backups => backups::backups(on).await,
         Scenario::Documents => documents::documents(on).await,
+        Scenario::Shrinking => shrinking::shrinking(on).await,
+        Scenario::Argo => argo::argo(on).await,
+        Scenario::Flux => flux::flux(on).await,
+        Scenario::SecondSite => second_site::second_site(on).await,
+        Scenario::Restricted => restricted::restricted(on).await,
         Scenario::Uninstall => operations::uninstall(on).await,
         Scenario::Models => models::models(on).await,
         Scenario::Manual => manual::manual(on).await,
