@@ -165,12 +165,22 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
     let ended = wait(&consensus, stop_request).await.map_err(|problem| with_remedy(problem, &config));
     stop(&node, ports, ended.is_ok()).await;
     let was_removed = ended.as_ref().is_err_and(|reason| matches!(reason.downcast_ref(), Some(Stopped::Removed(_))));
-    let ended = if was_removed && node.installation.is_some() { join_at_next_start(&config).await } else { ended };
+    let ended = if was_removed && was_surplus(&node).await { join_at_next_start(&config).await } else { ended };
     drop(lock);
     ended
 }
 
-/// In Kubernetes, a node is wanted as long as it has a pod. Its blobs stay.
+/// Any other node that its cluster does not know must keep its state: the members may have been restored from older disks.
+async fn was_surplus(node: &Node) -> bool {
+    let Some(installation) = &node.installation else { return false };
+    let noted = installation.was_surplus(&node.config.name, &node_id_text(node.consensus.node_id())).await;
+    noted.unwrap_or_else(|error| {
+        tracing::warn!(error = format!("{error:#}"), "cannot ask Kubernetes whether this node was surplus");
+        false
+    })
+}
+
+/// A surplus node whose pod has returned is wanted again. Its blobs stay.
 async fn join_at_next_start(config: &Config) -> anyhow::Result<()> {
     let data_dir = config.data_dir.clone();
     blocking(move || StartRequest::Rebuild.request(&data_dir)).await??;
@@ -200,8 +210,7 @@ fn start_tasks(node: &web::Data<Node>) {
             obstacles: node.obstacles.clone(),
         };
         tasks.spawn("failover", |task| failover.run(task));
-        let remove_after = config.kubernetes.remove_after;
-        Shrinking { installation: installation.clone(), consensus: consensus.clone(), remove_after }.start(tasks);
+        Shrinking::start(installation.clone(), consensus.clone(), config.kubernetes.remove_after, tasks);
         let secret = node.secret.clone();
         let controller = Controller {
             installation,

@@ -156,7 +156,13 @@ impl Apply {
             response.status() != StatusCode::NOT_FOUND,
             NoAnswer("this node runs a release before 0.15, which reads no ConfigMap".to_owned())
         );
-        show_changes(api::accepted(response).await?, self.format).await
+        show_changes(api::accepted(response).await?, self.format).await?;
+        if self.if_changed {
+            complain(
+                "what the nodes had applied by themselves counts as unchanged: `flotilla history` shows when that was",
+            );
+        }
+        Ok(())
     }
 
     async fn apply(&self, documents: &[Document], source: Option<&str>) -> anyhow::Result<()> {

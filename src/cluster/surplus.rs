@@ -4,14 +4,17 @@
 //! be put back, and are only removed once every blob has all its copies elsewhere.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::{Command, Consensus, Member, NodeId, Removal, RemoveError, SurplusRecords, Tasks};
 use flotilla_raft::{WholeState as _, level};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::blocking::blocking;
-use crate::kubernetes::{Installation, Notice};
+use crate::kubernetes::{Installation, Notice, SurplusIds};
+use crate::node_id::node_id_text;
 use crate::problems::{Problem, ProblemKind};
 
 /// Below this size, no member becomes surplus or is removed: the cluster would survive no failure, and the number is more
@@ -21,35 +24,67 @@ pub(crate) const REPLICAS_MIN: usize = 3;
 /// How often the StatefulSet is read. A pod gets SIGTERM five seconds after it was deleted.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 
-/// The task of a node that follows the size of its StatefulSet.
+/// The task of a node that follows the size of its StatefulSet. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Shrinking {
-    pub(crate) installation: Installation,
-    pub(crate) consensus: Consensus,
+    installation: Installation,
+    consensus: Consensus,
     /// How long a surplus node stays a member at least.
-    pub(crate) remove_after: Duration,
+    remove_after: Duration,
+    /// What this node has noted in Kubernetes since it leads.
+    noted: Arc<Mutex<Option<SurplusIds>>>,
 }
 
 impl Shrinking {
-    /// Starts the task. Every node reads the size, so that a new leader knows it at once.
-    pub(crate) fn start(&self, tasks: &Tasks) {
-        tasks.every("surplus nodes", LOOK_EVERY, self, Self::look);
+    /// Starts the task. Every node reads the size, because the leader may be cut off from the API server.
+    pub(crate) fn start(installation: Installation, consensus: Consensus, remove_after: Duration, tasks: &Tasks) {
+        let this = Self { installation, consensus, remove_after, noted: Arc::default() };
+        tasks.every("surplus nodes", LOOK_EVERY, &this, Self::look);
     }
 
     async fn look(self) -> anyhow::Result<()> {
-        let Some(size) = self.installation.size().await? else { return Ok(()) };
-        let Some(surplus) = note_size(&self.consensus, &self.installation, size.replicas) else { return Ok(()) };
-        let leads = self.consensus.leader() == Some(self.consensus.node_id());
-        if !leads || self.consensus.level() < level::SURPLUS_NODES {
-            return Ok(());
-        }
+        let is_upgraded = self.consensus.level() >= level::SURPLUS_NODES;
+        let size = self.installation.size().await;
         let registry = self.consensus.registry().clone();
         let recorded = blocking(move || registry.surplus()).await??;
-        if recorded.keys().eq(&surplus) {
-            return self.remove_one(&recorded).await;
+        if size.is_err() && is_upgraded {
+            self.consensus.set_surplus(recorded.keys().copied().collect());
         }
-        tracing::info!(replicas = size.replicas, surplus = surplus.len(), "the number of surplus nodes has changed");
+        let Some(size) = size? else { return Ok(()) };
+        let Some(surplus) = note_size(&self.consensus, &self.installation, size.replicas) else { return Ok(()) };
+        if is_upgraded && !recorded.keys().eq(&surplus) {
+            return self.record(size.replicas).await;
+        }
+        if self.consensus.leader() != Some(self.consensus.node_id()) {
+            *self.noted.lock() = None;
+            return Ok(());
+        }
+        self.note_in_kubernetes().await?;
+        self.remove_one(&recorded).await
+    }
+
+    async fn record(&self, replicas: usize) -> anyhow::Result<()> {
+        // A node that lags, or that was removed, may not know all members.
+        self.consensus.read_barrier().await?;
+        let surplus = note_size(&self.consensus, &self.installation, replicas).unwrap_or_default();
+        tracing::info!(replicas, surplus = surplus.len(), "the number of surplus nodes has changed");
         self.consensus.propose(Uuid::new_v4(), Command::SetSurplus(Vec::from_iter(surplus))).await?.result?;
+        Ok(())
+    }
+
+    async fn note_in_kubernetes(&self) -> anyhow::Result<()> {
+        let mut pods = SurplusIds::new();
+        for member in self.consensus.members().iter() {
+            let Some(ordinal) = self.installation.ordinal(&member.record.name) else { continue };
+            let ids = pods.entry(ordinal).or_default();
+            if self.consensus.is_surplus(member.id) {
+                ids.push(node_id_text(member.id));
+            }
+        }
+        if self.noted.lock().as_ref() != Some(&pods) {
+            self.installation.note_surplus(&pods).await?;
+            *self.noted.lock() = Some(pods);
+        }
         Ok(())
     }
 

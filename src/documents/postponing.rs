@@ -27,6 +27,13 @@ impl SyncPlan {
             let reason = "it is applied when the upgrade is complete, because earlier releases cannot read it";
             postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
         }
+        // Under its new name, an account would lack its secret or its rights.
+        if postponed.iter().any(|waiting| matches!(waiting.document.kind(), "issuer" | "access" | "robot" | "user")) {
+            for Document { name, .. } in self.put.extract_if(.., |document| self.renamed.contains(&document.name)) {
+                let reason = "the account keeps its former name until the upgrade is complete";
+                postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
+            }
+        }
         let now = defined_with(&self.put)?;
         for Document { name, .. } in self.put.extract_if(.., |it| later.has_needed(&it.references, &now)) {
             let reason = "it is applied when the upgrade is complete, because it refers to a document that needs that";
@@ -76,7 +83,8 @@ groups: [{name: builders, claims: {team: a}}]
     fn waiting_and_deleted(declared: &[&str], deleted: &[&str]) -> (Vec<String>, Vec<String>) {
         let put = parse_stored(&declared.join("\n---\n")).unwrap();
         let deleted = deleted.iter().map(|name| name.parse().unwrap()).collect();
-        let mut plan = SyncPlan { put, deleted, warnings: Vec::new() };
+        let mut plan = SyncPlan { put, deleted, ..SyncPlan::default() };
+        plan.renamed.insert("robot/renamed".parse().unwrap());
         let defined = |documents: &[Document]| Ok(Defined::by(documents.iter().map(|it| &it.references)));
         let waiting = plan.postpone(level::SIGN_ON - 1, defined).unwrap();
         let waiting = waiting.iter().map(|warning| warning.document.to_string()).collect();
@@ -89,6 +97,14 @@ groups: [{name: builders, claims: {team: a}}]
         let (waiting, deleted) = waiting_and_deleted(&declared, &["robot/ci"]);
         assert_eq!(waiting, ["hook/a"]);
         assert_eq!(deleted, ["robot/ci"]);
+    }
+
+    #[test]
+    fn a_robot_is_renamed_together_with_its_rules() {
+        let robot = "{kind: robot, name: renamed, tokens: []}";
+        let access = "{kind: access, rules: [{who: ['robot:renamed'], may: push, repositories: ['a/**']}]}";
+        let (waiting, _) = waiting_and_deleted(&[ISSUER, robot, access], &["robot/ci"]);
+        assert_eq!(waiting, ["issuer/corp", "robot/renamed", "access/default", "robot/ci"]);
     }
 
     #[test]

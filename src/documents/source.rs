@@ -32,6 +32,8 @@ pub(crate) struct SyncPlan {
     pub(crate) put: Vec<Document>,
     pub(crate) deleted: Vec<DocumentName>,
     pub(crate) warnings: Vec<SyncWarning>,
+    /// The accounts in `put` that are only a new name for one in `deleted`.
+    pub(super) renamed: BTreeSet<DocumentName>,
 }
 
 /// Something unexpected about a declared document.
@@ -109,6 +111,7 @@ impl DocumentSource {
             }
             plan.put.push(document);
         }
+        plan.renamed = renamed(registry, &plan)?;
         Ok(plan)
     }
 }
@@ -126,6 +129,45 @@ pub(crate) fn declaring(registry: &Registry, documents: &[Document]) -> Result<O
     }
     let known = text_in_force(registry, &revocations_name())?.map(|text| Revocations::parse(&text)).transpose()?;
     Ok(known.unwrap_or_default().text_declaring(&fingerprints)?.map(|text| Document::parse(1, &text)).transpose()?)
+}
+
+/// Takes those accounts out of a backup that would end a valid secret which a source declares. The source is newer, and could
+/// never bring it back. Blocks.
+///
+/// # Errors
+/// Damaged data.
+pub(crate) fn keep_declared_secrets(
+    registry: &Registry,
+    restored: &mut Vec<Document>,
+) -> Result<Vec<SyncWarning>, StorageError> {
+    let ended = registry.disabled_secrets()?;
+    let mut kept = Vec::new();
+    for Document { name, text, .. } in restored.iter() {
+        let Some(secrets) = secrets_in(name, text) else { continue };
+        let current = text_in_force(registry, name)?.unwrap_or_default();
+        let Some(source) = source_in(name, &current) else { continue };
+        let declared = secrets_in(name, &current).unwrap_or_default();
+        if declared.iter().any(|secret| !secrets.contains(secret) && !ended.contains(&secret.named)) {
+            let reason =
+                format!("it stays as the source {source} declares it, because the backup lacks its current secret");
+            kept.push(SyncWarning { document: name.clone(), reason });
+        }
+    }
+    restored.retain(|document| kept.iter().all(|warning| warning.document != document.name));
+    Ok(kept)
+}
+
+/// The declared accounts that take a password or token over from one that is deleted. Blocks.
+fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName>, StorageError> {
+    let mut freed = BTreeSet::new();
+    for name in &plan.deleted {
+        let secrets = secrets_in(name, &text_in_force(registry, name)?.unwrap_or_default());
+        freed.extend(secrets.into_iter().flatten().map(|secret| secret.plain));
+    }
+    let takes_over = |document: &&Document| {
+        secrets_in(&document.name, &document.text).into_iter().flatten().any(|secret| freed.contains(&secret.plain))
+    };
+    Ok(plan.put.iter().filter(takes_over).map(|document| document.name.clone()).collect())
 }
 
 /// Whether a document can belong to a source, and be deleted with it.

@@ -1,13 +1,12 @@
 //! The ConfigMap in which an installation declares its documents.
 
 use anyhow::Context as _;
+use flotilla_raft::DocumentName;
 use flotilla_storage::Digest;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::{Patch, PatchParams};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::timeout;
 
-use super::{ANSWER_LIMIT, Installation};
+use super::Installation;
 
 /// The key with the documents.
 const DOCUMENTS_KEY: &str = "documents.yaml";
@@ -24,6 +23,14 @@ pub(crate) struct Declaration {
     pub(crate) version: String,
     /// The documents, or why there are none.
     pub(crate) text: Result<String, String>,
+}
+
+/// What stands in for the record in the state until an upgrade is complete.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AppliedNote {
+    pub(crate) digest: Digest,
+    /// The document that had changed last, with its revision. A state without that version comes from older disks.
+    pub(crate) newest: Option<(DocumentName, u64)>,
 }
 
 impl Installation {
@@ -60,28 +67,15 @@ impl Installation {
     ///
     /// # Errors
     /// The API server does not answer, or refuses.
-    pub(crate) async fn noted_applied(&self) -> anyhow::Result<Option<Digest>> {
-        let name = self.cluster_map();
-        let found = self.read_map(&name).await?.with_context(|| format!("cannot read the ConfigMap {name}"))?;
-        let annotations = found.and_then(|found| found.metadata.annotations).unwrap_or_default();
-        Ok(annotations.get(APPLIED_ANNOTATION).and_then(|digest| digest.parse().ok()))
+    pub(crate) async fn noted_applied(&self) -> anyhow::Result<Option<AppliedNote>> {
+        Ok(self.annotation(APPLIED_ANNOTATION).await?.and_then(|text| serde_json::from_str(&text).ok()))
     }
 
     /// Notes which documents were applied while an upgrade is not complete.
     ///
     /// # Errors
     /// The API server does not answer, or refuses.
-    pub(crate) async fn note_applied(&self, digest: Digest) -> anyhow::Result<()> {
-        let name = self.cluster_map();
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {APPLIED_ANNOTATION: digest.to_string()}}}));
-        let patched = timeout(ANSWER_LIMIT, self.config_maps().patch(&name, &PatchParams::default(), &patch)).await;
-        let patched = patched.with_context(|| format!("cannot write the ConfigMap {name}: no answer"))?;
-        patched.map(drop).with_context(|| format!("cannot write the ConfigMap {name}"))
-    }
-
-    /// The outer error means that there was no answer.
-    async fn read_map(&self, name: &str) -> anyhow::Result<kube::Result<Option<ConfigMap>>> {
-        let found = timeout(ANSWER_LIMIT, self.config_maps().get_opt(name)).await;
-        found.with_context(|| format!("cannot read the ConfigMap {name}: no answer"))
+    pub(crate) async fn note_applied(&self, note: &AppliedNote) -> anyhow::Result<()> {
+        self.annotate(json!({APPLIED_ANNOTATION: serde_json::to_string(note)?})).await
     }
 }

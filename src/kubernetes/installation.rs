@@ -8,7 +8,8 @@ use futures::future::try_join;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::{ANSWER_LIMIT, client};
@@ -54,12 +55,36 @@ impl Installation {
     }
 
     /// The name of the ConfigMap that the nodes write.
-    pub(super) fn cluster_map(&self) -> String {
+    fn cluster_map(&self) -> String {
         format!("{}-cluster", self.name)
     }
 
-    pub(super) fn config_maps(&self) -> Api<ConfigMap> {
+    fn config_maps(&self) -> Api<ConfigMap> {
         Api::default_namespaced(self.client.clone())
+    }
+
+    /// Reads a ConfigMap. The outer error means that there was no answer.
+    pub(super) async fn read_map(&self, name: &str) -> anyhow::Result<kube::Result<Option<ConfigMap>>> {
+        let found = timeout(ANSWER_LIMIT, self.config_maps().get_opt(name)).await;
+        found.with_context(|| format!("cannot read the ConfigMap {name}: no answer"))
+    }
+
+    /// An annotation of the ConfigMap that the nodes write.
+    pub(super) async fn annotation(&self, key: &str) -> anyhow::Result<Option<String>> {
+        let name = self.cluster_map();
+        let found = self.read_map(&name).await?.with_context(|| format!("cannot read the ConfigMap {name}"))?;
+        Ok(found.and_then(|found| found.metadata.annotations?.remove(key)))
+    }
+
+    /// Sets annotations of that ConfigMap, and deletes those whose value is null.
+    pub(super) async fn annotate(&self, annotations: Value) -> anyhow::Result<()> {
+        let name = self.cluster_map();
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+        let patched = timeout(ANSWER_LIMIT, self.config_maps().patch(&name, &PatchParams::default(), &patch)).await;
+        match patched.with_context(|| format!("cannot write the ConfigMap {name}: no answer"))? {
+            Err(error) if self.can_do_without(&error) => Ok(()),
+            patched => patched.map(drop).with_context(|| format!("cannot write the ConfigMap {name}")),
+        }
     }
 
     fn meta(&self, name: String) -> ObjectMeta {
@@ -74,7 +99,13 @@ impl Installation {
     pub(crate) async fn provide_secret(&self, new: impl FnOnce() -> anyhow::Result<String>) -> anyhow::Result<()> {
         let name = format!("{}-secret", self.name);
         let secrets = Api::<Secret>::default_namespaced(self.client.clone());
-        let found = secrets.get_opt(&name).await.with_context(|| format!("cannot read the Secret {name}"))?;
+        let found = match secrets.get_opt(&name).await {
+            Err(kube::Error::Api(refused)) if refused.code == 403 => bail!(
+                "there is no cluster secret, and this account may not read the Secret {name}: give it the chart's Role, or \
+                 create the secret yourself and name it in the chart's value secret.existing"
+            ),
+            found => found.with_context(|| format!("cannot read the Secret {name}"))?,
+        };
         if let Some(found) = found {
             let has_key = found.data.is_some_and(|data| data.contains_key(SECRET_KEY));
             ensure!(has_key, "the Secret {name} has no key `{SECRET_KEY}`: create it again from your copy");
@@ -117,7 +148,7 @@ impl Installation {
     pub(crate) async fn service_addresses(&self, pod: &str) -> anyhow::Result<BTreeSet<String>> {
         let services = Api::<Service>::default_namespaced(self.client.clone());
         let both = try_join(services.get_opt(&self.name), services.get_opt(pod));
-        let (shared, own) = tokio::time::timeout(ANSWER_LIMIT, both).await??;
+        let (shared, own) = timeout(ANSWER_LIMIT, both).await??;
         Ok([shared, own].into_iter().filter_map(|service| service?.spec?.cluster_ips).flatten().collect())
     }
 

@@ -15,6 +15,7 @@ mod refusals;
 mod report;
 mod running_images;
 mod stateful_set;
+mod surplus;
 pub(crate) mod survey;
 mod webhooks;
 mod workloads;
@@ -44,7 +45,7 @@ use tokio::time::timeout;
 use crate::documents::access::Permission;
 use crate::values::pem;
 pub(crate) use controller::Controller;
-pub(crate) use documents::Declaration;
+pub(crate) use documents::{AppliedNote, Declaration};
 pub(crate) use events::Notice;
 pub(crate) use failover::{Failover, Obstacles};
 pub(crate) use installation::Installation;
@@ -54,6 +55,7 @@ use refusals::ListAnswers;
 pub(crate) use report::ClusterListing;
 pub(crate) use running_images::MentionedImages;
 pub(crate) use stateful_set::DOCUMENTS_ANNOTATION;
+pub(crate) use surplus::SurplusIds;
 pub(crate) use workloads::{ForbiddenLists, Workloads};
 
 /// The API group of the resource `repositories` in roles.

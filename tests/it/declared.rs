@@ -1,13 +1,14 @@
 //! Documents that a ConfigMap declares, with a real API server.
 
 use anyhow::{Result, ensure};
+use chaos_tests::client::Method;
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::kubernetes::Kubernetes;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, command, succeeds};
+use crate::fixture::{SOON, command, succeeds, want};
 
 const NOW: [&str; 3] = ["apply", "--config-map", "--if-changed"];
 
@@ -81,5 +82,26 @@ async fn follows_the_config_map(kubernetes: &Kubernetes, cluster: &Cluster) -> R
     cluster.client().apply("kind: settings\nhistory: 99d").await?;
     declare(kubernetes, "kind: settings\nhistory: 10d").await?;
     succeeds(cluster, &NOW).await?;
-    has_history(cluster, "10d").await
+    has_history(cluster, "10d").await?;
+    outlasts_a_restore(kubernetes, cluster).await
+}
+
+/// The backup has a robot that Git has deleted since, and an earlier token of another one.
+async fn outlasts_a_restore(kubernetes: &Kubernetes, cluster: &Cluster) -> Result<()> {
+    let robot = |name: &str, digit: &str| {
+        let hash = digit.repeat(64);
+        format!(
+            "kind: robot\nname: {name}\ntokens: [{{sha256: {hash}}}]\n# flotilla: the source of robot/{name} is helm\n"
+        )
+    };
+    declare(kubernetes, &robot("ci", "a")).await?;
+    succeeds(cluster, &NOW).await?;
+    let client = cluster.client();
+    let backup = format!("{}---\n{}", robot("ci", "b"), robot("gone", "c"));
+    want(&client, Method::PUT, "/api/v1/documents?restore=true", &[], backup, &[200]).await?;
+    succeeds(cluster, &NOW).await?;
+    client.get("/api/v1/documents/robot/gone").await?.expect(&[404])?;
+    let kept = client.get("/api/v1/documents/robot/ci").await?.text();
+    ensure!(kept.contains(&"a".repeat(64)), "{kept}");
+    Ok(())
 }

@@ -1,5 +1,7 @@
 # A production registry from values alone. Replace the names in example.com and acme, the addresses and the groups with yours.
-# The image of Flotilla itself must come from another registry.
+# The image of Flotilla itself must come from another registry. The nodes' namespace can be restricted:
+#   kubectl create namespace flotilla
+#   kubectl label namespace flotilla pod-security.kubernetes.io/enforce=restricted
 image: {repository: images.example.com/flotilla}
 priorityClassName: system-cluster-critical
 

@@ -12,7 +12,7 @@
 {{- else if kindIs "slice" $value -}}
 {{- range $number, $inner := $value }}{{ include "flotilla.checkTexts" (list (printf "%s[%d]" $place $number) $inner) }}{{ end -}}
 {{- else if not (or (kindIs "string" $value) (kindIs "invalid" $value)) -}}
-{{- fail (printf "%s: Helm reads this value as %v. Put it in quotes, or check the name of the field" $place $value) -}}
+{{- fail (printf "%s: Helm reads this value as %v. Check the name of the field, or put the value in quotes if it is a text" $place $value) -}}
 {{- end -}}
 {{- end -}}
 {{- if not (kindIs "invalid" .Values.documents) -}}
@@ -21,7 +21,11 @@
 {{- $job := .Values.documentsJob | default dict -}}
 {{- $text := .Values.documents -}}
 {{- if kindIs "slice" $text -}}
-{{- include "flotilla.checkTexts" (list "documents" $text) -}}
+{{- range $number, $document := $text -}}
+{{- $place := printf "documents[%d]" $number -}}
+{{- if and (kindIs "map" $document) $document.kind }}{{ $place = printf "%v/%v: %s" $document.kind ($document.name | default "default") $place }}{{ end -}}
+{{- include "flotilla.checkTexts" (list $place $document) -}}
+{{- end -}}
 {{- $texts := list -}}
 {{- range $text }}{{ $texts = append $texts (toYaml .) }}{{ end -}}
 {{- $text = join "\n---\n" $texts | default "[]" -}}

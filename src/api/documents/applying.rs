@@ -20,6 +20,7 @@ use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::retention::RetentionRules;
 use crate::documents::revocations::Revocations;
 use crate::documents::screening::Screened;
+use crate::documents::source::{SyncWarning, keep_declared_secrets};
 use crate::documents::{self, Document, account_changes};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
@@ -205,6 +206,12 @@ async fn put_once(
         check_follows(&registry, &documents, &gone)?;
         let defined = in_force.defined_with(&registry, &documents)?;
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
+        let mut documents = documents;
+        if terms.is_restored && !terms.revives_secrets {
+            for SyncWarning { document, reason } in keep_declared_secrets(&registry, &mut documents)? {
+                changes.push(ChangedDocument::skipped(document, applied, reason));
+            }
+        }
         let Screened { documents, rewritten, skipped, warnings: mut about_secrets } =
             Screened::new(&registry, documents, &gone, terms.secrets())?;
         let mut about_secrets = |name: &DocumentName| about_secrets.remove(name).unwrap_or_default();

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, post, web};
-use flotilla_raft::{Command, WholeState as _, actor, level};
-use flotilla_storage::{Algorithm, Digest};
+use flotilla_raft::{Command, DocumentName, Registry, WholeState as _, actor, level};
+use flotilla_storage::{Algorithm, Digest, StorageError};
 use parking_lot::Mutex;
 
 use super::sync::{SyncTerms, Synced, sync};
@@ -19,7 +19,7 @@ use crate::documents::source::{DocumentSource, SyncWarning, is_empty_list};
 use crate::documents::{CHANGE_MAX, Document};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
-use crate::kubernetes::{DOCUMENTS_ANNOTATION, Declaration, Installation};
+use crate::kubernetes::{AppliedNote, DOCUMENTS_ANNOTATION, Declaration, Installation};
 use crate::node::Node;
 use crate::problems::{Problem, ProblemKind};
 use crate::values::text;
@@ -73,12 +73,16 @@ pub(crate) fn start(node: &web::Data<Node>) {
 #[post("/api/v1/documents/config-map")]
 pub(super) async fn apply_config_map(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let if_changed = query(&request, "if_changed").is_some_and(|value| value != "false");
-    let Some(Synced { mut changes, postponed }) = follow(&node, !if_changed).await? else {
+    let Some(Synced { mut changes, postponed, is_dry_run }) = follow(&node, !if_changed).await? else {
         return Err(refused(format_args!(
             "the nodes read no ConfigMap: set `documents` in the chart's values, and let them read their StatefulSet, whose \
              annotation {DOCUMENTS_ANNOTATION} names it"
         )));
     };
+    for change in changes.iter_mut().filter(|change| is_dry_run && is_made(change)) {
+        change.warnings.push(what_was_done(change).to_owned());
+        change.result = DocumentResult::Skipped;
+    }
     let revision = node.consensus.applied_index();
     changes.extend(postponed.into_iter().map(|it| ChangedDocument::skipped(it.document, revision, it.reason)));
     Ok(changed(&node, changes).await)
@@ -132,28 +136,59 @@ async fn apply(
     // With the level, what has waited counts as a change once it can be applied.
     let level = needed.min(node.consensus.level());
     let digest = Digest::of(Algorithm::Sha256, format!("{level}\n{content}").as_bytes());
-    let is_dry_run = !forced && last_applied(node, installation).await? == Some(digest);
     let source = DocumentSource::new(SOURCE).map_err(refused)?;
-    let mut synced =
-        sync(node, documents, SyncTerms { source, since: Some(since), is_dry_run, postpones: true }).await?;
-    let is_made =
-        |change: &ChangedDocument| !matches!(change.result, DocumentResult::Unchanged | DocumentResult::Skipped);
-    if is_dry_run {
-        for change in synced.changes.iter_mut().filter(|change| is_made(change)) {
-            let what = if change.result == DocumentResult::Created { "deleted" } else { "changed" };
-            change.warnings.push(format!("it was {what} by hand or by a restore since it was applied"));
-            change.result = DocumentResult::Skipped;
-        }
-        return Ok(synced);
+    let terms = |is_dry_run| SyncTerms { source: source.clone(), since: Some(since), is_dry_run, postpones: true };
+    let planned = sync(node, documents.clone(), terms(true)).await?;
+    let last = last_applied(node, installation).await?;
+    if !forced && last == Some(digest) {
+        return Ok(planned);
     }
-    if node.consensus.level() >= level::DECLARED_DOCUMENTS {
-        propose(node, Command::RecordDeclared(digest)).await?;
-    } else {
-        installation.note_applied(digest).await.map_err(unavailable)?;
+    // If this node fails after the change, and Git returns to the earlier content, that must not count as applied.
+    if last.is_some_and(|last| last != digest) && planned.changes.iter().any(is_made) {
+        record(node, installation, nothing()).await?;
     }
+    let synced = sync(node, documents, terms(false)).await?;
+    record(node, installation, digest).await?;
     let changed = synced.changes.iter().filter(|change| is_made(change)).count();
     tracing::info!(config_map = declaration.name, changed, "applied the declared documents");
     Ok(synced)
+}
+
+fn is_made(change: &ChangedDocument) -> bool {
+    !matches!(change.result, DocumentResult::Unchanged | DocumentResult::Skipped)
+}
+
+/// Lets the nodes apply the declared documents again, because a restore has brought earlier ones.
+pub(super) async fn forget(node: &Node) {
+    if let Some(installation) = &node.installation
+        && let Err(error) = record(node, installation, nothing()).await
+    {
+        tracing::warn!(%error, "restored documents may stay in force: run `flotilla apply --config-map`");
+    }
+}
+
+/// A digest that no declared documents have.
+fn nothing() -> Digest {
+    Digest::of(Algorithm::Sha256, b"")
+}
+
+async fn record(node: &Node, installation: &Installation, digest: Digest) -> Result<(), HttpError> {
+    if node.consensus.level() >= level::DECLARED_DOCUMENTS {
+        return propose(node, Command::RecordDeclared(digest)).await.map(drop);
+    }
+    node.consensus.read_barrier().await?;
+    let registry = node.consensus.registry().clone();
+    let newest = blocking_http(move || newest_version(&registry)).await?;
+    installation.note_applied(&AppliedNote { digest, newest }).await.map_err(unavailable)
+}
+
+/// The document that has changed last, and that revision. Blocks.
+fn newest_version(registry: &Registry) -> Result<Option<(DocumentName, u64)>, StorageError> {
+    let mut versions = Vec::new();
+    for name in registry.document_names()? {
+        versions.extend(registry.document_version(&name, None)?.map(|(revision, _)| (name, revision)));
+    }
+    Ok(versions.into_iter().max_by_key(|(_, revision)| *revision))
 }
 
 /// Blocks.
@@ -173,10 +208,18 @@ fn parse(text: &str) -> Result<Vec<Document>, HttpError> {
 
 async fn last_applied(node: &Node, installation: &Installation) -> Result<Option<Digest>, HttpError> {
     let registry = node.consensus.registry().clone();
-    match blocking_http(move || registry.declared()).await? {
-        Some(digest) => Ok(Some(digest)),
-        None => installation.noted_applied().await.map_err(unavailable),
+    if let Some(digest) = blocking_http(move || registry.declared()).await? {
+        return Ok(Some(digest));
     }
+    let Some(AppliedNote { digest, newest }) = installation.noted_applied().await.map_err(unavailable)? else {
+        return Ok(None);
+    };
+    let Some((name, revision)) = newest else { return Ok(Some(digest)) };
+    // The note may be newer than what this node had applied when it began.
+    node.consensus.read_barrier().await?;
+    let registry = node.consensus.registry().clone();
+    let version = blocking_http(move || registry.document_version(&name, revision.checked_add(1))).await?;
+    Ok(version.is_some_and(|(began, _)| began == revision).then_some(digest))
 }
 
 /// Whether only a person can resolve an error.
@@ -184,25 +227,46 @@ fn is_mistake(error: &HttpError) -> bool {
     matches!(error.status_code(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
 }
 
-fn mistake(Declaration { name, version, .. }: &Declaration, error: &HttpError) -> Problem {
+fn mistake(Declaration { name, version, text, .. }: &Declaration, error: &HttpError) -> Problem {
     let message = format!("the declared documents were not applied: {}", error.message());
-    let remedy =
-        format!("Correct `documents` in the chart's values. `kubectl get configmap {name} -o yaml` shows them");
+    let remedy = match text {
+        Ok(_) => format!(
+            "Correct `documents` in the chart's values. Line numbers refer to documents.yaml in the ConfigMap {name}"
+        ),
+        Err(_) => "Bring the chart's objects back with `helm upgrade`, or let Flux or Argo CD do that".to_owned(),
+    };
     // With the version, each new mistake gets an Event of its own.
     Problem::new(ProblemKind::DocumentsRefused, format!("{name}@{version}"), message, remedy)
 }
 
-fn not_in_force(Synced { changes, postponed }: &Synced) -> Vec<Problem> {
+/// Why documents that have been applied need this change again.
+fn what_was_done(change: &ChangedDocument) -> &'static str {
+    match change.result {
+        DocumentResult::Created => "it was deleted by hand since it was applied",
+        _ => "it was changed by hand since it was applied",
+    }
+}
+
+fn not_in_force(Synced { changes, postponed, is_dry_run }: &Synced) -> Vec<Problem> {
     let mut problems = Vec::new();
     for SyncWarning { document, reason } in postponed {
         let remedy = "Once all nodes run the new release, `flotilla cluster upgrade` completes the upgrade";
         problems.push(Problem::new(ProblemKind::DocumentWaiting, document, format!("{document}: {reason}"), remedy));
     }
-    // A text of its own means that a password or token was left out.
-    for change in changes.iter().filter(|change| change.result == DocumentResult::Skipped || change.text.is_some()) {
-        let message = format!("{} is not in force as it is declared: {}", change.document, change.warnings.join("; "));
-        let remedy = "Change the declaration to match, or apply it again with `flotilla apply --config-map`, which restores no \
-                      ended token and lifts no block";
+    for change in changes {
+        // A text of its own means that a password or token was left out.
+        let (reason, remedy) = if change.result == DocumentResult::Skipped || change.text.is_some() {
+            (
+                change.warnings.join("; "),
+                "Change or remove it in the chart's values. Applying the same again would not help",
+            )
+        } else if *is_dry_run && is_made(change) {
+            let remedy = "Make the same change in the chart's values, or undo it with `flotilla apply --config-map`";
+            (what_was_done(change).to_owned(), remedy)
+        } else {
+            continue;
+        };
+        let message = format!("{} is not in force as it is declared: {reason}", change.document);
         problems.push(Problem::new(ProblemKind::DocumentDiffers, &change.document, message, remedy));
     }
     problems

@@ -191,7 +191,11 @@ async fn put_documents(
     let terms =
         Terms { expected, unchanged_since, is_restored, revives_secrets: revives(&request), ..Terms::default() };
     let documents = documents_in(&node, &request, payload).await?;
-    Ok(changed(&node, put_on_terms(&node, documents, Vec::new(), terms).await?).await)
+    let changes = put_on_terms(&node, documents, Vec::new(), terms).await?;
+    if is_restored {
+        declared::forget(&node).await;
+    }
+    Ok(changed(&node, changes).await)
 }
 
 fn revives(request: &HttpRequest) -> bool {

@@ -60,6 +60,8 @@ pub(super) struct Synced {
     pub(super) changes: Vec<ChangedDocument>,
     /// The changes that wait for an upgrade to be complete.
     pub(super) postponed: Vec<SyncWarning>,
+    /// Whether the changes were only planned.
+    pub(super) is_dry_run: bool,
 }
 
 /// Makes the documents of a source equal to these, in one change.
@@ -86,7 +88,7 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
         Err(SyncError::Storage(error)) => Err(error.into()),
         Err(SyncError::Refused(reason)) => Err(refused(reason)),
     });
-    let (SyncPlan { put, deleted, warnings }, postponed) = plan.await?;
+    let (SyncPlan { put, deleted, warnings, .. }, postponed) = plan.await?;
     // With 503, a pipeline would wait for something that only a person may do.
     if let Some(Document { name, .. }) = put.iter().find(|document| document.level > level) {
         return Err(HttpError::conflict(format!(
@@ -107,5 +109,5 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
             None => changes.push(ChangedDocument::skipped(document, applied, reason)),
         }
     }
-    Ok(Synced { changes, postponed })
+    Ok(Synced { changes, postponed, is_dry_run })
 }

@@ -19,7 +19,7 @@ use crate::tools;
 use crate::wait::patiently;
 
 /// How long Flux may take for a release.
-const RELEASED_WITHIN: Duration = Duration::from_secs(400);
+const RELEASED_WITHIN: Duration = Duration::from_secs(200);
 
 /// Ports in the network namespace of the control plane: of the registry with Flotilla's chart, and of Flux's receivers.
 const CHARTS_PORT: u16 = 5100;
@@ -139,8 +139,8 @@ async fn released(on: &Installation, release: &Value) -> anyhow::Result<()> {
 async fn is_ready(on: &Installation, object: &Value) -> anyhow::Result<Value> {
     patiently(RELEASED_WITHIN, &format!("the {} is ready", object["kind"]), async || {
         let namespace = object["metadata"]["namespace"].as_str().context("no namespace")?;
-        let live = on.kubectl_with(&["get", "-n", namespace, "-o=json", "-f", "-"], &object.to_string()).await?;
-        let live: Value = serde_json::from_str(&live)?;
+        let list = on.kubectl_with(&["get", "-n", namespace, "-o=json", "-f", "-"], &object.to_string()).await?;
+        let live = serde_json::from_str::<Value>(&list)?["items"][0].take();
         let is_current = live["status"]["observedGeneration"] == live["metadata"]["generation"];
         ensure!(is_current && crate::machines::is_ready(&live), "{}", live["status"]["conditions"]);
         Ok(live["status"].clone())
