@@ -7,7 +7,6 @@ use flotilla_raft::{Consensus, Tasks};
 
 use crate::access::Access;
 use crate::admission::Admission;
-use crate::api::documents::declared::Declared;
 use crate::audit::AuditLog;
 use crate::blobs::Blobs;
 use crate::cluster::settings::MemberSettings;
@@ -23,7 +22,7 @@ use crate::http::guard::Guard;
 use crate::http::readiness::Readiness;
 use crate::http::record::RequestMetrics;
 use crate::inspection::Inspector;
-use crate::kubernetes::{Installation, Kubernetes, Obstacles};
+use crate::kubernetes::{Declared, Installation, Kubernetes, Obstacles};
 use crate::oci::Oci;
 use crate::peer_client::PeerClient;
 use crate::problems::Problems;

@@ -3,10 +3,12 @@
 use anyhow::Context as _;
 use flotilla_raft::DocumentName;
 use flotilla_storage::Digest;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Installation;
+use crate::problems::Problem;
 
 /// The key with the documents.
 const DOCUMENTS_KEY: &str = "documents.yaml";
@@ -31,6 +33,26 @@ pub(crate) struct AppliedNote {
     pub(crate) digest: Digest,
     /// The document that had changed last, with its revision. A state without that version comes from older disks.
     pub(crate) newest: Option<(DocumentName, u64)>,
+}
+
+/// What has become of the declared documents, as this node last found.
+#[derive(Default)]
+pub(crate) struct Declared {
+    problems: Mutex<Vec<Problem>>,
+    /// Locked while this node applies them.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+}
+
+impl Declared {
+    /// The mistake in them, or those that are not in force.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        self.problems.lock().clone()
+    }
+
+    /// Replaces the problems after the ConfigMap has been read again.
+    pub(crate) fn set_problems(&self, problems: Vec<Problem>) {
+        *self.problems.lock() = problems;
+    }
 }
 
 impl Installation {

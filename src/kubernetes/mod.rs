@@ -45,7 +45,7 @@ use tokio::time::timeout;
 use crate::documents::access::Permission;
 use crate::values::pem;
 pub(crate) use controller::Controller;
-pub(crate) use documents::{AppliedNote, Declaration};
+pub(crate) use documents::{AppliedNote, Declaration, Declared};
 pub(crate) use events::Notice;
 pub(crate) use failover::{Failover, Obstacles};
 pub(crate) use installation::Installation;

@@ -152,6 +152,7 @@ fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
         "api/documents",
         "api/documents/applying",
         "api/documents/copies",
+        "api/documents/declared",
         "api/documents/sync",
         "api/ended",
         "api/former",

@@ -204,6 +204,7 @@ async fn put_once(
     let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
     let (mut changes, differing) = blocking_http(move || {
         check_follows(&registry, &documents, &gone)?;
+        check_unchanged(&registry, &gone, terms.unchanged_since)?;
         let defined = in_force.defined_with(&registry, &documents)?;
         let (mut changes, mut differing) = (Vec::new(), Vec::new());
         let mut documents = documents;
@@ -309,6 +310,17 @@ fn check_follows(registry: &Registry, documents: &[Document], deleted: &[Documen
             )));
         }
         scopes.push((name.clone(), scope));
+    }
+    Ok(())
+}
+
+/// Refuses to delete documents that were put after a revision. Below [`level::UNCHANGED_SINCE`], apply cannot. Blocks.
+fn check_unchanged(registry: &Registry, deleted: &[DocumentName], since: Option<u64>) -> Result<(), HttpError> {
+    for name in deleted {
+        let current = registry.document_version(name, None)?.map_or(0, |(began, _)| began);
+        if since.is_some_and(|since| current > since) {
+            return Err(Refusal::DocumentChanged { name: name.clone(), current }.into());
+        }
     }
     Ok(())
 }

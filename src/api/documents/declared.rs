@@ -9,7 +9,6 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, post, web};
 use flotilla_raft::{Command, DocumentName, Registry, WholeState as _, actor, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
-use parking_lot::Mutex;
 
 use super::sync::{SyncTerms, Synced, sync};
 use super::{ChangedDocument, DocumentChanges, DocumentResult, changed, refused, unavailable};
@@ -32,21 +31,6 @@ const ATTEMPTS_MAX: usize = 3;
 
 /// The source of the documents. The chart's job uses the same one, so each can prune what the other has applied.
 const SOURCE: &str = "helm";
-
-/// What has become of the declared documents, as this node last found.
-#[derive(Default)]
-pub(crate) struct Declared {
-    problems: Mutex<Vec<Problem>>,
-    /// Locked while this node applies them.
-    turn: tokio::sync::Mutex<()>,
-}
-
-impl Declared {
-    /// The mistake in them, or those that are not in force.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
-        self.problems.lock().clone()
-    }
-}
 
 /// Starts the task that follows the ConfigMap, if this node belongs to an installation.
 pub(crate) fn start(node: &web::Data<Node>) {
@@ -98,19 +82,19 @@ async fn follow(node: &Node, forced: bool) -> Result<Option<Synced>, HttpError> 
         node.consensus.read_barrier().await?;
         let since = node.consensus.applied_index();
         let Some(declaration) = installation.declaration().await.map_err(unavailable)? else {
-            node.declared.problems.lock().clear();
+            node.declared.set_problems(Vec::new());
             return Ok(None);
         };
         let applied = apply(node, installation, &declaration, since, forced);
         match actor::on_behalf_of(format!("configmap:{}", declaration.name).into(), Box::pin(applied)).await {
             Ok(synced) => {
-                *node.declared.problems.lock() = not_in_force(&synced);
+                node.declared.set_problems(not_in_force(&synced));
                 return Ok(Some(synced));
             }
             Err(error) if error.status_code() == StatusCode::PRECONDITION_FAILED => {}
             Err(error) => {
                 if is_mistake(&error) {
-                    *node.declared.problems.lock() = vec![mistake(&declaration, &error)];
+                    node.declared.set_problems(vec![mistake(&declaration, &error)]);
                 }
                 return Err(error);
             }
