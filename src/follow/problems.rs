@@ -126,6 +126,9 @@ fn of_role(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
             "Correct the credentials, or the access rules there. If that site is no longer needed, delete this document",
         ),
         _ if status.lag_seconds < FAILS_AFTER => return None,
+        (FollowState::HandingOver, _) if status.error.is_some() => {
+            stopped(format!("has paused pushes: {reason}"), "A take-over at this site loses none of its images")
+        }
         (FollowState::HandingOver, _) => stopped(
             "has paused pushes, but the other site has not taken over".to_owned(),
             &format!(

@@ -206,7 +206,7 @@ impl FollowStatus {
 fn state_and_error(record: &FollowRecord, lag: &FollowLag) -> (FollowState, Option<String>) {
     match &record.role {
         FollowRole::Leading => (FollowState::Leading, lag.error.clone()),
-        FollowRole::HandingOver => (FollowState::HandingOver, None),
+        FollowRole::HandingOver => (FollowState::HandingOver, lag.error.clone()),
         FollowRole::Stopped(reason) | FollowRole::Joining(Some(reason)) => (FollowState::Stopped, Some(reason.clone())),
         FollowRole::Superseded { by, .. } => {
             let reason =

@@ -23,6 +23,10 @@ const ASK_EVERY_HANDING_OVER: Duration = Duration::from_millis(200);
 /// The error of a site that leads beside another one.
 pub(super) const BOTH_LEAD: &str = "the other site does not follow this one, so both may take pushes";
 
+/// The error of a hand-over that can never end. It does not go to the new site, because the former one may have accepted it.
+const SUCCESSOR_REPLACED: &str = "the site that was to take over has been restored or replaced, so the hand-over cannot end: run \
+                                  `flotilla follow take-over` at the site that is to lead";
+
 /// One `follow` document in any role but that of a follower, on the leader.
 pub(super) struct SiteWatch {
     site: Follows,
@@ -108,7 +112,10 @@ impl SiteWatch {
             }
             (FollowRole::Joining(None), Err(error)) => (Some(error.shown()), matches!(error, FollowError::Denied(_))),
             (FollowRole::Leading, Err(error @ FollowError::Denied(_))) => (Some(error.shown()), false),
-            (FollowRole::Leading, _) => (None, false),
+            (FollowRole::HandingOver, Ok(other)) if self.record.source != Some(other.cluster) => {
+                (Some(SUCCESSOR_REPLACED.to_owned()), false)
+            }
+            (FollowRole::Leading, _) | (FollowRole::HandingOver, Ok(_)) => (None, false),
             _ => return Ok(()),
         };
         let stored = self.here.registry.follow_lag(&self.record.name)?;

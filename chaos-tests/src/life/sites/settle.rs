@@ -47,7 +47,12 @@ impl Pair {
     /// Does what the status of a site asks for. Fails until the sites are equal.
     async fn help(&mut self, remedies: &mut Remedies) -> Result<()> {
         let roles = [self[SiteName::A].role().await?, self[SiteName::B].role().await?];
-        let stopped = SiteName::ALL.iter().copied().find(|name| roles[*name as usize].state == "stopped");
+        let needs_person = |name: &SiteName| {
+            let role = &roles[*name as usize];
+            let names_take_over = role.error.as_ref().is_some_and(|error| error.contains("follow take-over"));
+            role.state == "stopped" || (role.state == "handing-over" && names_take_over)
+        };
+        let stopped = SiteName::ALL.iter().copied().find(needs_person);
         let leader = SiteName::ALL.iter().copied().find(|name| roles[*name as usize].takes_pushes);
         match (leader, stopped) {
             (None, Some(stopped)) if !remedies.has_taken_over => {
