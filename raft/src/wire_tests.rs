@@ -462,10 +462,13 @@ fn commands_for_two_sites_keep_their_form() {
     golden("commands-followers", Kind::Entry, &follower_commands());
 }
 
+pub(crate) fn declared_commands() -> Vec<Command> {
+    vec![Command::SetSurplus(vec![0xabc]), Command::RecordDeclared(digest("d"))]
+}
+
 #[test]
 fn surplus_members_and_declared_documents_keep_their_form() {
-    let commands = vec![Command::SetSurplus(vec![0xabc]), Command::RecordDeclared(digest("d"))];
-    golden("commands-declared", Kind::Entry, &commands);
+    golden("commands-declared", Kind::Entry, &declared_commands());
     let record = crate::SurplusRecord { since_ms: 5, is_drained_by_hand: true };
     golden("row-surplus", Kind::Row, &crate::SurplusRecords::from([(0xabc, record)]));
 }

@@ -47,6 +47,7 @@ fn samples() -> Vec<Command> {
     let mut samples: Vec<Command> = wire_tests::commands().into_iter().map(|(_, command)| command).collect();
     samples.extend(wire_tests::account_commands());
     samples.extend(wire_tests::follower_commands());
+    samples.extend(wire_tests::declared_commands());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples
