@@ -158,9 +158,7 @@ impl Apply {
         );
         show_changes(api::accepted(response).await?, self.format).await?;
         if self.if_changed {
-            complain(
-                "what the nodes had applied by themselves counts as unchanged: `flotilla history` shows when that was",
-            );
+            complain("documents that the nodes have already applied are listed as unchanged: see `flotilla history`");
         }
         Ok(())
     }

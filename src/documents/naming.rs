@@ -49,7 +49,8 @@ fn field_before<'a>(text: &'a str, reason: &str) -> Option<&'a str> {
 /// The keys in a line of YAML or JSON, each with the position of its first character or its opening quote.
 fn keys(line: &str) -> impl Iterator<Item = (usize, &str)> {
     line.match_indices(':').filter_map(|(colon, _)| {
-        let (before, after) = (&line[..colon], &line[colon + 1..]);
+        let before = &line[..colon];
+        let after = &line[colon + 1..];
         let unquoted = before.strip_suffix('"');
         if unquoted.is_none() && !after.is_empty() && !after.starts_with(' ') {
             return None;

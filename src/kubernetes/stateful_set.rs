@@ -87,12 +87,13 @@ impl Installation {
         Ok(requested_bytes(template).max(claim.and_then(requested_bytes)))
     }
 
-    /// Checks that this account may change the size and delete volumes, without doing either.
+    /// Checks that this account may scale the StatefulSet, without scaling it.
     ///
     /// # Errors
     /// It may not, or the API server does not answer.
     pub(crate) async fn check_may_resize(&self) -> anyhow::Result<()> {
-        let (dry_run, nothing) = (PatchParams::default().dry_run(), Patch::Merge(json!({})));
+        let dry_run = PatchParams::default().dry_run();
+        let nothing = Patch::Merge(json!({}));
         match self.stateful_sets().patch_scale(&self.name, &dry_run, &nothing).await {
             Err(kube::Error::Api(refused)) if refused.code == 403 => bail!(
                 "this account may not scale the StatefulSet {}: change `replicas` instead, or set the chart's value \

@@ -291,7 +291,8 @@ impl Upkeep {
         let Some(kubernetes) = &self.own.kubernetes else { return Ok(None) };
         let found = kubernetes.workloads(age).await.map_err(CollectError::Kubernetes)?;
         self.own.permissions.lock().forbidden = found.forbidden.clone();
-        let (this, forbidden) = (self.clone(), found.forbidden.clone());
+        let this = self.clone();
+        let forbidden = found.forbidden.clone();
         match blocking(move || this.why_deleting_is_paused(&forbidden)).await?? {
             Some(reason) => Err(CollectError::Kubernetes(anyhow::anyhow!("{reason}. {WITHOUT_LISTS}"))),
             None => Ok(Some(found)),

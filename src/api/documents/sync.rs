@@ -69,7 +69,9 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
     let SyncTerms { source, since, is_dry_run, postpones } = terms;
     node.consensus.read_barrier().await?;
     let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
-    let (follows, in_force, level) = (node.follows.clone(), node.documents.clone(), node.consensus.level());
+    let follows = node.follows.clone();
+    let in_force = node.documents.clone();
+    let level = node.consensus.level();
     let plan = move || {
         let copies = follows.copies()?;
         let mut plan = source.plan(&registry, documents, |name| copies.contains_key(name))?;
