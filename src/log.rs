@@ -15,9 +15,10 @@ use crate::config::{Config, LogFormat};
 use crate::{escape, request_id};
 
 /// Hides log lines that need no action: openraft logs every heartbeat that a stopped node misses and every call that
-/// arrives while this one stops, and actix its threads and every client that tries TLS first. A filter that names these
-/// targets shows them anyway. `info,flotilla::requests=info` logs every request.
-const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off,\
+/// arrives while this one stops, and actix its threads and every client that tries TLS first. kube logs every request
+/// that fails, which its caller reports with the cause. A filter that names these targets shows them anyway.
+/// `info,flotilla::requests=info` logs every request.
+const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off,kube_client::client::builder=off,\
                      actix_server=warn,actix_http::h1::dispatcher=off,flotilla::requests=off";
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
