@@ -9,6 +9,7 @@ use super::installation::{CHART, HOSTS_FILE, IMAGE, Installation, is_healthy};
 use super::load::Load;
 use super::pod_logins::{self, PLUGIN};
 use super::{SOON, permissions, webhooks};
+use crate::checkers::none_of;
 use crate::machines::images;
 use crate::scenarios::say;
 use crate::tools;
@@ -18,6 +19,9 @@ const ADMISSION: &str = "admission.enabled=true";
 
 /// Earlier releases would ignore it, so it must be refused for as long as they can return.
 const NEW_DOCUMENT: &str = "kind: cluster\nname: prod-eu";
+
+/// The first level at which every node knows [`NEW_DOCUMENT`].
+const NEW_DOCUMENT_LEVEL: u32 = 7;
 
 pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()> {
     let earlier = install_release(on, from).await?;
@@ -41,7 +45,9 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
     })
     .await?;
     on.runs_pushed_image(&login, "upgraded", &[&on.cluster.all[0]]).await?;
-    ensure!(login.client.apply(NEW_DOCUMENT).await.is_err(), "a new kind of document is accepted too early");
+    if level < NEW_DOCUMENT_LEVEL {
+        ensure!(login.client.apply(NEW_DOCUMENT).await.is_err(), "a new kind of document is accepted too early");
+    }
     // Meanwhile, pods of this release only have the permissions of the earlier one.
     let mut rollback = permissions::position(on)?..0;
     load.during("go back to the earlier release", async {
@@ -52,6 +58,8 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
     rollback.end = permissions::position(on)?;
     webhooks::are_trusted(on).await?;
     on.run_pod("default", &on.cluster.all[1], "public/app:upgraded").await?.map_err(anyhow::Error::msg)?;
+    none_of("quorum lost", &lost_quorums(on).await?)?;
+    // Pods before 0.15 count on each other if they stop together, so this step may lose the quorum.
     load.during("upgrade while the leader's pod is deleted", async {
         let leader = is_healthy(&login.client, 3).await?.leader.context("no leader")?;
         on.apply(&CHART, ADMISSION).await?;
@@ -59,6 +67,8 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
         all_run(IMAGE).await
     })
     .await?;
+    let lost = lost_quorums(on).await?;
+    println!("Events of a lost quorum: {lost:?}");
     load.during("complete the upgrade", on.flotilla(&["cluster", "upgrade"]).map_ok(drop)).await?;
     println!("the level went from {level} to {}", is_healthy(&login.client, 3).await?.level);
     login.client.apply(NEW_DOCUMENT).await?;
@@ -67,10 +77,24 @@ pub(super) async fn upgrade(on: &Installation, from: &str) -> anyhow::Result<()>
         settled(on).await
     })
     .await?;
+    load.during("delete two pods at once", async {
+        on.kubectl(&["delete", "pod", "flotilla-0", "flotilla-1"]).await?;
+        settled(on).await
+    })
+    .await?;
+    let mut lost_since = lost_quorums(on).await?;
+    lost_since.retain(|event| !lost.contains(event));
+    none_of("quorum lost", &lost_since)?;
     load.end().await?.is_on_every_pod(on, &login).await?;
     webhooks::are_trusted(on).await?;
     on.runs_pushed_image(&login, "v1", &Vec::from_iter(&on.cluster.all)).await?;
     permissions::check(on, rollback).await
+}
+
+/// The names of the Events that say that a pod has seen no quorum for five seconds.
+async fn lost_quorums(on: &Installation) -> anyhow::Result<Vec<String>> {
+    let names = on.kubectl(&["get", "events", "--field-selector=reason=QuorumLost", "-o=name"]).await?;
+    Ok(names.lines().map(str::to_owned).collect())
 }
 
 async fn settled(on: &Installation) -> anyhow::Result<()> {
