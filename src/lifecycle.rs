@@ -18,7 +18,7 @@ use crate::blobs::Blobs;
 use crate::blocking::blocking;
 use crate::cluster::recovery::StartRequest;
 use crate::cluster::surplus::{self, Shrinking};
-use crate::cluster::{founding, leaving, recovery};
+use crate::cluster::{founding, recovery};
 use crate::config::{AdmissionConfig, Auth, Config, TlsFiles, Upgrade};
 use crate::documents::{self, Document};
 use crate::http::certificate::{CertificateSource, PortCertificate};
@@ -429,7 +429,8 @@ fn is_waiting_for_quorum(node: &Node) -> bool {
 
 /// Waits until the other pods can do without this one, because Kubernetes may replace a pod while another is down. Does
 /// not wait if the pods that should remain are too few to become a quorum.
-async fn wait_for_others(consensus: &Consensus, installation: &Installation, limit: Duration) {
+async fn wait_for_others(node: &Node, installation: &Installation, limit: Duration) {
+    let consensus = &node.consensus;
     let voters = consensus.members().iter().filter(|member| member.voter).count();
     let remaining = match installation.size().await {
         Ok(None) => 0,
@@ -445,7 +446,7 @@ async fn wait_for_others(consensus: &Consensus, installation: &Installation, lim
     if remaining < surplus::REPLICAS_MIN && remaining <= voters / 2 {
         return;
     }
-    if let Err(reason) = leaving::wait_for_others(consensus, limit).await {
+    if let Err(reason) = node.departure.wait_for_others(consensus, &node.peers, limit).await {
         tracing::warn!(reason, "stopping although the others need this node: the waiting time has expired");
         let message = format!("{} had to stop, although {reason}", consensus.record().name);
         let reported = installation.report(&Notice::warning("StoppedTooEarly", message), consensus.now_ms()).await;
@@ -477,8 +478,9 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
     let (consensus, limit) = (&node.consensus, node.config.shutdown_timeout);
     tracing::info!("stopping");
     if let Some(installation) = node.installation.as_ref().filter(|_| is_graceful && !is_waiting_for_quorum(node)) {
-        wait_for_others(consensus, installation, limit).await;
+        wait_for_others(node, installation, limit).await;
     }
+    node.departure.announce();
     node.readiness.stop();
     node.tasks.stop();
     if node.readiness.is_started() {

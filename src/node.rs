@@ -9,6 +9,7 @@ use crate::access::Access;
 use crate::admission::Admission;
 use crate::audit::AuditLog;
 use crate::blobs::Blobs;
+use crate::cluster::leaving::Departure;
 use crate::cluster::settings::MemberSettings;
 use crate::config::{Auth, Config};
 use crate::documents::in_force::InForce;
@@ -42,6 +43,8 @@ pub(crate) struct Node {
     pub(crate) secret: ClusterSecret,
     pub(crate) certificates: Certificates,
     pub(crate) readiness: Readiness,
+    /// Whether this node is about to stop.
+    pub(crate) departure: Departure,
     /// The background tasks, except those of the Raft group, which stop later.
     pub(crate) tasks: Tasks,
     pub(crate) problems: Problems,
@@ -128,6 +131,7 @@ impl Node {
             inspector: Inspector::new(consensus.clone(), oci.clone(), upkeep.clone()),
             admission,
             guard: Data::new(guard),
+            departure: Departure::default(),
             problems: Problems::default(),
             settings: MemberSettings::default(),
             feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),

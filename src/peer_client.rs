@@ -268,6 +268,11 @@ impl PeerClient {
         self.read(peer, &format!("/health?counts={counts}"), limit).await
     }
 
+    /// Whether the peer is about to stop. Releases before 0.15 answer 404.
+    pub(crate) async fn is_leaving(&self, peer: &Member, limit: Duration) -> Result<bool, PeerError> {
+        self.read(peer, "/leaving", limit).await
+    }
+
     /// What the peer reports about its last hour.
     pub(crate) async fn report<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
         self.read(peer, "/report", limit).await

@@ -44,6 +44,8 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/upstream/blobs/{digest}", get().to(upstream_blob))
         .route("/peer/v1/upstream/tags", get().to(upstream_tags))
         .route("/peer/v1/upstream/referrers/{digest}", get().to(upstream_referrers))
+        // Whether another node that stops may count on this one.
+        .route("/peer/v1/leaving", get().to(is_leaving))
         // This node's part of what an operator asks of the whole cluster.
         .route("/peer/v1/scrub", get().to(scrub))
         .route("/peer/v1/scrub", post().to(start_scrub))
@@ -60,6 +62,10 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
 
 async fn has_session(node: Data<Node>, upload: Path<Uuid>) -> impl Responder {
     if node.uploads.has_session(*upload) { HttpResponse::Ok() } else { HttpResponse::NotFound() }
+}
+
+async fn is_leaving(node: Data<Node>) -> impl Responder {
+    Json(node.departure.is_announced())
 }
 
 async fn scrub(node: Data<Node>) -> impl Responder {

@@ -1,17 +1,18 @@
-//! SIGTERM and SIGINT end the first process of a container, whatever it is waiting for.
+//! SIGTERM and SIGINT end the first process of a container, whatever it is waiting for. A pod only waits for its peers.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use chaos_tests::cluster::{Options, binary};
+use chaos_tests::cluster::{Cluster, Node, Options, binary};
 use chaos_tests::process::Process;
 use chaos_tests::wait::{until, until_ok};
 use chaos_tests::{namespaces, ports};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::fixture::{SOON, on_cluster_with};
@@ -144,6 +145,60 @@ fn a_pod_ends_while_it_waits_for_its_peers() -> Result<()> {
         alive.await.with_context(|| container.log())?;
         container.ends(Signal::TERM, 0).await
     })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_does_not_count_on_another_that_is_stopping() -> Result<()> {
+    let mut cluster = Cluster::start(Options::default()).await?;
+    turn_into_pods(&mut cluster).await?;
+    let result = stop_two_nodes(&cluster).await;
+    cluster.judged(result)
+}
+
+/// Restarts the nodes as pods whose API server is down. Only the creation of a cluster needs that.
+async fn turn_into_pods(cluster: &mut Cluster) -> Result<()> {
+    cluster.settled(&Vec::from_iter(cluster.nodes()), SOON).await?;
+    kubeconfig(cluster.folder(), &format!("http://127.0.0.1:{}", ports::free(1)?[0]))?;
+    let kubeconfig = cluster.folder().join("kubeconfig").display().to_string();
+    for index in 0..cluster.nodes().len() {
+        let node = cluster.node_mut(index);
+        node.kill();
+        node.set_argument("--kubeconfig", &kubeconfig);
+        node.set_argument("--kubernetes-release", "a");
+        node.set_argument("--shutdown-timeout", "10m");
+        node.restart()?;
+    }
+    cluster.wait_ready(SOON).await
+}
+
+async fn stop_two_nodes(cluster: &Cluster) -> Result<()> {
+    let first = cluster.node(0);
+    let second = cluster.node(1);
+    let readiness = async |node| cluster.client_of(node).get("/readyz").await;
+
+    // This request keeps the first node running, and it answers pings meanwhile.
+    let mut request = TcpStream::connect(first.url.trim_start_matches("http://")).await?;
+    let start = "PUT /v2/app/manifests/v1 HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n{";
+    request.write_all(start.as_bytes()).await?;
+    request.read_exact(&mut [0; 12]).await?;
+    terminate(first)?;
+    until_ok(SOON, "the first node is stopping", async || Ok(readiness(first).await?.expect(&[503])?)).await?;
+
+    terminate(second)?;
+    let waits = async || second.log().contains("only 1 of 3 voters would be left").then_some(());
+    until(SOON, "the second node waits", waits).await?;
+    readiness(second).await?.expect(&[200])?;
+    ensure!(first.alive(), "the first node has not waited for its request");
+
+    drop(request);
+    until(SOON, "the first node ends", async || (!first.alive()).then_some(())).await?;
+    first.restart()?;
+    until(SOON, "the second node ends", async || (!second.alive()).then_some(())).await
+}
+
+fn terminate(node: &Node) -> Result<()> {
+    let id = node.pid().context("the node runs")?;
+    Ok(kill_process(Pid::from_raw(id.try_into()?).context("a process")?, Signal::TERM)?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
