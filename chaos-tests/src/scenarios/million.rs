@@ -43,7 +43,7 @@ const STALL_MAX: Duration = Duration::from_millis(50);
 const SNAPSHOTS: usize = 3;
 const STRETCH: Duration = Duration::from_secs(1);
 /// One of so many tags is deleted by retention rules.
-const DELETED: usize = 20;
+const DELETED: usize = 40;
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(900);
 
 /// Fills a registry with that many manifests, each with a config, and a million tags together, and measures.
