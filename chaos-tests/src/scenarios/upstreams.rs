@@ -1,19 +1,22 @@
 //! Images of another registry: many clients pull one that no node has, also while the node that fetches it is killed. Then
 //! more images are pulled than the cache may keep.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
 use futures::future::try_join_all;
 use rand::seq::IndexedRandom as _;
 use tokio::task::JoinSet;
 
 use super::MIB;
 use crate::balancer::Balancer;
-use crate::client::{Client, Pushed, Way};
+use crate::client::{Client, Pushed, RequestError, Way};
 use crate::cluster::{Cluster, Options};
-use crate::image::Image;
+use crate::image::{Image, sha256};
 use crate::wait::{self, until_ok};
 use crate::workload::random;
 
@@ -66,13 +69,15 @@ async fn fetch_once(
     let image = Image::random(&mut random, &[mib * MIB as usize / LAYERS; LAYERS]);
     let repository = if is_killed { "killed" } else { "whole" };
     let pushed = upstream.client().push(repository, "v1", &image, Way::Put).await?;
-    drop(image);
+    let blobs = Arc::new(BTreeMap::from_iter(image.blobs.into_iter().map(|blob| (sha256(&blob), blob))));
     let sent_mib = async || Ok::<_, anyhow::Error>(sent_bytes(upstream).await? / MIB as f64);
     let (before, began) = (sent_mib().await?, Instant::now());
     let mut pulls = JoinSet::new();
     for number in 0..clients {
-        let (client, pushed) = (cluster.client().starting_at(number).with_timeout(PULLED_WITHIN), pushed.clone());
-        pulls.spawn(async move { pull(&client, &pushed, ATTEMPTS).await });
+        let client = cluster.client().starting_at(number).with_timeout(PULLED_WITHIN);
+        let pushed = pushed.clone();
+        let blobs = blobs.clone();
+        pulls.spawn(async move { pull_and_compare(&client, &pushed, &blobs).await });
     }
     if is_killed {
         until_ok(PULLED_WITHIN, "half of it has arrived", async || {
@@ -122,7 +127,7 @@ async fn exceed_quota(upstream: &Cluster, cluster: &Cluster, quota_mib: usize, s
             async move {
                 while next.fetch_add(1, Ordering::Relaxed) < pulls {
                     let image = images.choose(&mut random).context("an image")?;
-                    pull(&client, image, 1).await?;
+                    pull(&client, image).await?;
                 }
                 Ok::<_, anyhow::Error>(())
             }
@@ -172,19 +177,45 @@ async fn sent_bytes(upstream: &Cluster) -> anyhow::Result<f64> {
 }
 
 /// Pulls an image under the name that it has in the cluster.
-async fn pull(client: &Client, pushed: &Pushed, attempts: usize) -> anyhow::Result<()> {
+async fn pull(client: &Client, pushed: &Pushed) -> anyhow::Result<()> {
     let repository = format!("hub/{}", pushed.repository);
-    let manifest = client.manifest(&repository, &pushed.tag).await?.expect(&[200])?.json();
-    let layers = manifest["layers"].as_array().context("layers")?;
-    for blob in [&manifest["config"]].into_iter().chain(layers) {
-        let digest = blob["digest"].as_str().context("a digest")?;
-        let mut left = attempts;
-        while let Err(problem) = client.pull_blob(&repository, digest).await {
-            left -= 1;
-            if left == 0 {
-                return Err(problem.into());
+    for digest in blobs_of(client, &repository, &pushed.tag).await? {
+        client.pull_blob(&repository, &digest).await?;
+    }
+    Ok(())
+}
+
+/// Pulls an image, with several attempts for each blob, and compares it with these blobs, by digest. Hashing what all clients
+/// pull would take ten times as long as serving it.
+async fn pull_and_compare(client: &Client, pushed: &Pushed, blobs: &BTreeMap<String, Bytes>) -> anyhow::Result<()> {
+    let repository = format!("hub/{}", pushed.repository);
+    for digest in blobs_of(client, &repository, &pushed.tag).await? {
+        let expected = blobs.get(&digest).with_context(|| format!("{digest} was never pushed"))?;
+        let path = format!("/v2/{repository}/blobs/{digest}");
+        let mut attempts = 1;
+        loop {
+            match is_served(client, &path, expected).await {
+                Ok(true) => break,
+                Ok(false) => bail!("{path} has other bytes than were pushed"),
+                Err(_) if attempts < ATTEMPTS => attempts += 1,
+                Err(error) => return Err(error.into()),
             }
         }
     }
     Ok(())
+}
+
+/// Whether a download has exactly these bytes.
+async fn is_served(client: &Client, path: &str, expected: &[u8]) -> Result<bool, RequestError> {
+    let mut rest = Some(expected);
+    client.download(path, |piece| rest = rest.and_then(|rest| rest.strip_prefix(piece))).await?;
+    Ok(rest.is_some_and(<[u8]>::is_empty))
+}
+
+/// The digests of an image's config and layers.
+async fn blobs_of(client: &Client, repository: &str, tag: &str) -> anyhow::Result<Vec<String>> {
+    let manifest = client.manifest(repository, tag).await?.expect(&[200])?.json();
+    let layers = manifest["layers"].as_array().context("layers")?;
+    let blobs = [&manifest["config"]].into_iter().chain(layers);
+    blobs.map(|blob| Ok(blob["digest"].as_str().context("a digest")?.to_owned())).collect()
 }
