@@ -34,9 +34,8 @@ const BODY_BYTES: usize = 2048;
 /// The promise: a node never takes more memory, whatever it does.
 const MEMORY_MAX: u64 = 1024 * MIB;
 const PUT_WITHIN: Duration = Duration::from_secs(60);
-/// A node first reads and verifies its whole state, so the disk decides how soon it serves. A pod that is told to stop
-/// meanwhile only waits this long for it.
-const SERVES_WITHIN: Duration = Duration::from_secs(90);
+/// The promise: a node serves this soon after its start. It first reads and verifies its whole state.
+const SERVES_WITHIN: Duration = Duration::from_secs(30);
 /// The promise: so long at most do writes stand still while a snapshot is made.
 const STALL_MAX: Duration = Duration::from_millis(50);
 /// Snapshots that are watched, and the time that is looked at as one.
