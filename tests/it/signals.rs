@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use chaos_tests::cluster::{Cluster, Node, Options, binary};
+use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::process::Process;
 use chaos_tests::wait::{until, until_ok};
 use chaos_tests::{namespaces, ports};
@@ -181,10 +181,10 @@ async fn stop_two_nodes(cluster: &Cluster) -> Result<()> {
     let start = "PUT /v2/app/manifests/v1 HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n{";
     request.write_all(start.as_bytes()).await?;
     request.read_exact(&mut [0; 12]).await?;
-    terminate(first)?;
+    first.terminate()?;
     until_ok(SOON, "the first node is stopping", async || Ok(readiness(first).await?.expect(&[503])?)).await?;
 
-    terminate(second)?;
+    second.terminate()?;
     let waits = async || second.log().contains("only 1 of 3 voters would be left").then_some(());
     until(SOON, "the second node waits", waits).await?;
     readiness(second).await?.expect(&[200])?;
@@ -194,11 +194,6 @@ async fn stop_two_nodes(cluster: &Cluster) -> Result<()> {
     until(SOON, "the first node ends", async || (!first.alive()).then_some(())).await?;
     first.restart()?;
     until(SOON, "the second node ends", async || (!second.alive()).then_some(())).await
-}
-
-fn terminate(node: &Node) -> Result<()> {
-    let id = node.pid().context("the node runs")?;
-    Ok(kill_process(Pid::from_raw(id.try_into()?).context("a process")?, Signal::TERM)?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

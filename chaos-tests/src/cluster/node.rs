@@ -138,9 +138,14 @@ impl Node {
         }
     }
 
+    /// Sends SIGTERM, and does not wait.
+    pub fn terminate(&self) -> anyhow::Result<()> {
+        self.signal(Signal::Terminate)
+    }
+
     /// SIGTERM, and waits; an error unless it exits with status 0 in time.
     pub async fn stop(&self) -> anyhow::Result<()> {
-        self.signal(Signal::Terminate)?;
+        self.terminate()?;
         let status = until_ok(ORDERLY_END, "an end after SIGTERM", async || {
             self.exit_status().with_context(|| format!("{} still runs", self.name))
         })

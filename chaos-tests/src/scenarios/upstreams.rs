@@ -186,7 +186,7 @@ async fn pull(client: &Client, pushed: &Pushed) -> anyhow::Result<()> {
 }
 
 /// Pulls an image, with several attempts for each blob, and compares it with these blobs, by digest. Hashing what all clients
-/// pull would take ten times as long as serving it.
+/// pull would take much longer than serving it.
 async fn pull_and_compare(client: &Client, pushed: &Pushed, blobs: &BTreeMap<String, Bytes>) -> anyhow::Result<()> {
     let repository = format!("hub/{}", pushed.repository);
     for digest in blobs_of(client, &repository, &pushed.tag).await? {
