@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, stream};
 use serde_json::Value;
 use tokio::process::Command;
@@ -31,15 +31,20 @@ const AT_ONCE: usize = 8;
 /// Runs that many drills beside a client that measures by itself, and one with an objective that nothing can meet.
 pub async fn drill(times: u32, seed: u64) -> anyhow::Result<()> {
     let folder = tempfile::tempdir().context("a folder for the cluster")?;
-    let mut dev = Dev::start(folder.path(), free_base()?)?;
+    let result = rounds(folder.path(), times, seed).await;
+    result.with_context(|| format!("data and logs are kept in {}", folder.keep().display()))
+}
+
+async fn rounds(folder: &Path, times: u32, seed: u64) -> anyhow::Result<()> {
+    let mut dev = Dev::start(folder, free_base()?)?;
     let urls = dev.urls().await?;
     for round in 1..=times {
-        let report = folder.path().join(format!("report-{round}"));
+        let report = folder.join(format!("report-{round}"));
         let (report, pushes) = beside(&dev, &urls, &report, seed ^ u64::from(round)).await?;
         compare(round, &report, &pushes)?;
         nothing_lost(&urls, &pushes).await?;
     }
-    let status = run(&dev, &urls, folder.path(), &["--duration", "1s", "--objective", "push-gap=1ms"]).await?;
+    let status = run(&dev, &urls, folder, &["--duration", "1s", "--objective", "push-gap=1ms"]).await?;
     ensure!(status == Some(1), "an objective that nothing can meet ends with {status:?}, not 1");
     println!("an objective that nothing can meet ends with 1");
     dev.end().await
@@ -52,7 +57,8 @@ async fn beside(dev: &Dev, urls: &[String], report: &Path, seed: u64) -> anyhow:
     let client = || Client::over(http.clone(), urls.to_vec());
     let pushes = Pushes::by((0..WORKERS).map(|_| client()), &history, seed, &format!("beside-{seed:x}"), Pushes::PACE);
     let status = run(dev, urls, report, &["--objective", "push-gap=5s", "--objective", "lost=0"]).await;
-    pushes.end().await?;
+    let failures = pushes.end().await?;
+    println!("failed pushes of the client: {failures:?}");
     ensure!(status? == Some(0), "the drill did not pass: {}", said(report));
     let text = std::fs::read_to_string(report.join("report")).context("the report")?;
     Ok((serde_json::from_str(&text).context("the report")?, history.snapshot()))
@@ -95,8 +101,25 @@ fn compare(round: u32, report: &Value, pushes: &[Operation]) -> anyhow::Result<(
     println!(
         "{round}: the drill tells of {told:.0} ms without a push, the client saw {seen_ms:.0} ms; {allowed:.0} ms may lie between"
     );
-    ensure!((told - seen_ms).abs() <= allowed, "they do not agree: {report:#}");
+    if (told - seen_ms).abs() > allowed {
+        let around = around_the_gap(pushes, &ends).join("\n");
+        bail!("they do not agree. The drill's gap: {}. The client's pushes:\n{around}", report["without_push"]);
+    }
     Ok(())
+}
+
+/// Describes the pushes that were under way in the longest time between two of these `ends`.
+fn around_the_gap(pushes: &[Operation], ends: &[Duration]) -> Vec<String> {
+    let Some(&[from, until]) = ends.windows(2).max_by_key(|pair| pair[1] - pair[0]) else {
+        return Vec::new();
+    };
+    pushes
+        .iter()
+        .filter(|push| push.end >= from && push.start <= until)
+        .map(|push| {
+            format!("{}:{} from {:.3?} to {:.3?}: {:?}", push.repository, push.tag, push.start, push.end, push.outcome)
+        })
+        .collect()
 }
 
 fn ends_of_acknowledged(pushes: &[Operation]) -> Vec<Duration> {
