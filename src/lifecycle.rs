@@ -87,7 +87,8 @@ fn exit_on(stop_request: &CancellationToken) -> AbortOnDropHandle<()> {
 async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Result<()> {
     let starting = exit_on(stop_request);
     let config = Arc::new(config);
-    let clients = bind(config.listen, "listen").await?;
+    // Only checks the address. Opening a large state takes many seconds, and clients only try another node if this one refuses.
+    drop(bind(config.listen, "listen").await?);
     let peer_listener = bind(config.peer_listen, "peer_listen").await?;
     let (lock, node_id, clusters, disk) = {
         let config = config.clone();
@@ -149,7 +150,7 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
     let node = web::Data::new(Node::new(blobs, secret, certificates, audit, kubernetes, installation));
 
     drop(starting);
-    let ports = Ports::serve(&node, clients, peer_listener).await?;
+    let ports = Ports::serve(&node, peer_listener).await?;
     match first_policies {
         Ok(None) => {}
         Ok(Some(policies)) => {

@@ -58,9 +58,11 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Serves a node on all its ports.
-    pub(crate) async fn serve(node: &Data<Node>, clients: TcpListener, peers: TcpListener) -> anyhow::Result<Self> {
-        let (peers, clients) = (serve_peers(peers, node.clone())?, serve_clients(clients, node.clone())?);
+    /// Serves a node on all its ports. Only the peer port is already open.
+    pub(crate) async fn serve(node: &Data<Node>, peers: TcpListener) -> anyhow::Result<Self> {
+        let clients = bind(node.config.listen, "listen").await?;
+        let peers = serve_peers(peers, node.clone())?;
+        let clients = serve_clients(clients, node.clone())?;
         let mut webhooks = None;
         if let (Some(listen), Some(certificate)) = (node.config.admission.listen, &node.certificates.webhooks) {
             webhooks = Some(serve_webhooks(bind(listen, "admission.listen").await?, node.clone(), certificate)?);

@@ -44,7 +44,7 @@ pub(crate) fn routes(routes: &mut ServiceConfig) {
         .route("/peer/v1/upstream/blobs/{digest}", get().to(upstream_blob))
         .route("/peer/v1/upstream/tags", get().to(upstream_tags))
         .route("/peer/v1/upstream/referrers/{digest}", get().to(upstream_referrers))
-        // Whether another node that stops may count on this one.
+        // Whether this node is about to stop, so that others must not count on it.
         .route("/peer/v1/leaving", get().to(is_leaving))
         // This node's part of what an operator asks of the whole cluster.
         .route("/peer/v1/scrub", get().to(scrub))

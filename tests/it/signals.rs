@@ -1,6 +1,8 @@
 //! SIGTERM and SIGINT end the first process of a container, whatever it is waiting for. A pod only waits for its peers.
+//! No client waits for a node that is still starting.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -96,6 +98,24 @@ async fn a_node_ends_while_it_reads_a_file_that_never_arrives() -> Result<()> {
         let _writer = is_read(&pipe).await.with_context(|| container.log())?;
         container.ends(signal, code).await.context(file)?;
     }
+    Ok(())
+}
+
+/// A client that gets a connection would wait for this node, instead of trying another one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_refuses_connections_while_it_opens_its_data() -> Result<()> {
+    let (folder, pipe) = with_pipe("data/format")?;
+    let ports = ports::free(2)?;
+    let address = format!("127.0.0.1:{}", ports[0]);
+    let peer_address = format!("127.0.0.1:{}", ports[1]);
+    let mut command = Command::new(binary()?.canonicalize()?);
+    command.args(["serve", "--data-dir", "data", "--listen", &address, "--peer-listen", &peer_address]);
+    command.current_dir(folder.path());
+    let _node = Process::start(command)?;
+    let _writer = is_read(&pipe).await?;
+
+    let error = TcpStream::connect(&address).await.err().context("the node accepts connections")?;
+    ensure!(error.kind() == ErrorKind::ConnectionRefused, "{error}");
     Ok(())
 }
 
