@@ -131,9 +131,14 @@ fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<P
         return roots;
     }
     let running = before.running();
+    // An attachment that has lost its tag is not found any more.
+    let is_found = |(repository, one): Place| {
+        held.manifests.contains(&(repository, one))
+            && one.own_tag().is_none_or(|tag| held.tag(repository, tag).is_some())
+    };
     // The signature of an index is what admits the manifests inside it.
     let signs_running = |&(repository, index): &Place| {
-        index.attachments().any(|attachment| held.manifests.contains(&(repository, attachment)))
+        index.attachments().any(|attachment| is_found((repository, attachment)))
             && held
                 .tree((repository, index))
                 .into_iter()
@@ -150,10 +155,7 @@ fn protected(before: &Model, operation: &Operation, after: &Model) -> BTreeSet<P
         .manifests
         .iter()
         .filter(|(repository, one)| one.subject().is_some_and(|image| stays((*repository, image))));
-    // One that has lost its tag while its image was away is not found any more.
-    let attached =
-        attachments.filter(|(repository, one)| one.own_tag().is_none_or(|tag| held.tag(*repository, tag).is_some()));
-    parts.chain(attached.copied()).collect()
+    parts.chain(attachments.copied().filter(|place| is_found(*place))).collect()
 }
 
 /// A manifest that had a tag within `history`, or that a client deleted, can be restored, unless it was evicted or erased.
