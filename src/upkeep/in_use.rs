@@ -50,7 +50,7 @@ pub(super) struct ListPermissions {
 pub(crate) struct InUse {
     tags: HashSet<(RepositoryName, Tag)>,
     digests: HashSet<(RepositoryName, Digest)>,
-    /// The indexes whose signatures cover some of these digests.
+    /// The indexes whose signatures cover some of these images.
     signing: HashSet<(RepositoryName, Digest)>,
     /// The repositories of signers. The images that their signatures belong to are elsewhere.
     signatures: HashSet<RepositoryName>,
@@ -149,12 +149,18 @@ impl InUse {
         !self.tags.is_empty() && self.tags.contains(&(repository.clone(), tag.clone()))
     }
 
+    /// The digests in use, and those at which the tags in use point. Blocks.
+    fn resolved(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
+        let mut images = self.digests.clone();
+        for (repository, tag) in &self.tags {
+            images.extend(registry.tag(repository, tag)?.map(|record| (repository.clone(), record.digest)));
+        }
+        Ok(images)
+    }
+
     /// The manifests that belong to these images, and the indexes whose signatures cover them.
     pub(crate) fn manifests(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
-        let mut manifests = self.digests.clone();
-        for (repository, tag) in &self.tags {
-            manifests.extend(registry.tag(repository, tag)?.map(|record| (repository.clone(), record.digest)));
-        }
+        let mut manifests = self.resolved(registry)?;
         for (repository, digest) in manifests.clone() {
             if !registry.repository_exists(&repository)? {
                 continue;
@@ -172,14 +178,14 @@ impl InUse {
 
     /// Finds the indexes for [`InUse::needs_signatures_of`]. Blocks.
     fn with_signing(mut self, registry: &Registry) -> Result<Self, StorageError> {
-        for (repository, digest) in &self.digests {
-            let indexes = ImageGraph::new(registry, repository).signed_containers(*digest)?;
+        for (repository, digest) in self.resolved(registry)? {
+            let indexes = ImageGraph::new(registry, &repository).signed_containers(digest)?;
             self.signing.extend(indexes.into_iter().map(|index| (repository.clone(), index)));
         }
         Ok(self)
     }
 
-    /// Whether an image in use is named by the digest of its platform, and depends on the signatures of this index.
+    /// Whether an image in use is one platform of this index, and depends on its signatures.
     pub(super) fn needs_signatures_of(&self, repository: &RepositoryName, index: &Digest) -> bool {
         !self.signing.is_empty() && self.signing.contains(&(repository.clone(), *index))
     }
