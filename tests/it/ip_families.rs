@@ -48,9 +48,11 @@ fn the_wildcard_of_ipv6_accepts_both_families() -> Result<()> {
 #[ignore = "needs test tools"]
 fn without_ipv6_in_the_kernel_it_accepts_ipv4() -> Result<()> {
     chaos_tests::tools::require(&["strace"])?;
-    // The first socket is that of the client port. With -D, the node is the child of this process.
+    // The node asks for an IPv6 socket twice: the first call checks the address, and the fourth opens the client port.
+    // With -D, the node is the child of this process.
     let mut command = Command::new("strace");
-    command.args(["-D", "-o/dev/null", "-etrace=socket", "-einject=socket:error=EAFNOSUPPORT:when=1"]).arg(binary()?);
+    command.args(["-D", "-o/dev/null", "-etrace=socket", "-einject=socket:error=EAFNOSUPPORT:when=1..4+3"]);
+    command.arg(binary()?);
     let folder = tempfile::tempdir()?;
     let (_node, port) = start(command, folder.path())?;
     is_reached("127.0.0.1", port, folder.path())?;
