@@ -490,6 +490,8 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
     if is_graceful {
         consensus.hand_over().await;
         tokio::join!(finish_requests(&node.readiness, &node.uploads, limit), node.admission.drain());
+        // With five voters, a leader that is stopping too may have chosen this node in the meantime.
+        consensus.hand_over().await;
     }
     ports.clients.stop(false).await;
     if let Some(webhooks) = ports.webhooks {

@@ -56,7 +56,11 @@ impl Departure {
                 Some(reason) => reason,
                 None => match self.try_to_leave(consensus, peers).await {
                     Ok(()) => return Ok(()),
-                    Err(reason) => reason,
+                    Err(reason) => {
+                        // The node that goes first misses pushes, even if it is back before its pings are missed.
+                        complete.clear();
+                        reason
+                    }
                 },
             };
             if began.elapsed() > limit {
@@ -113,6 +117,8 @@ fn lacks_quorum(members: &[Member], left: usize) -> Option<String> {
 
 /// Why the others still need this node, according to their pings; `None` if they do not.
 fn needs_this_node(consensus: &Consensus, complete: &mut BTreeSet<NodeId>) -> Option<String> {
+    // A node that is down misses the blobs that are pushed meanwhile.
+    complete.retain(|id| consensus.reachable(*id));
     let members = consensus.members();
     if consensus.is_surplus(consensus.node_id()) {
         let own = members.iter().find(|member| member.id == consensus.node_id())?;

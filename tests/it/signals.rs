@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use chaos_tests::client::Way;
 use chaos_tests::cluster::{Cluster, Options, binary};
+use chaos_tests::image::{Image, sha256};
 use chaos_tests::process::Process;
 use chaos_tests::wait::{until, until_ok};
 use chaos_tests::{namespaces, ports};
@@ -212,8 +214,14 @@ async fn stop_two_nodes(cluster: &Cluster) -> Result<()> {
 
     drop(request);
     until(SOON, "the first node ends", async || (!first.alive()).then_some(())).await?;
+    let image = Image::random(&mut rand::rng(), &[2_000_000; 8]);
+    until_ok(SOON, "a push", async || Ok(cluster.client_of(second).push("app", "v2", &image, Way::Put).await?)).await?;
     first.restart()?;
-    until(SOON, "the second node ends", async || (!second.alive()).then_some(())).await
+    until(SOON, "the second node ends", async || (!second.alive()).then_some(())).await?;
+    for layer in image.blobs.iter().filter(|blob| blob.len() == 2_000_000) {
+        ensure!(first.blob_file(&sha256(layer)).exists(), "the second node has left before the first had caught up");
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
