@@ -42,7 +42,9 @@ const STALL_MAX: Duration = Duration::from_millis(50);
 const SNAPSHOTS: usize = 3;
 const STRETCH: Duration = Duration::from_secs(1);
 /// One of so many tags is deleted by retention rules.
-const DELETED: usize = 40;
+const DELETED: usize = 20;
+/// How long writes go on afterwards, for comparison.
+const WITHOUT_RETENTION: Duration = Duration::from_secs(60);
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(900);
 
 /// Fills a registry with that many manifests, each with a config, and a million tags together, and measures.
@@ -198,8 +200,7 @@ async fn retention_under_writes(cluster: &Cluster, seed: u64) -> anyhow::Result<
         let report = client.post("/api/v1/retention/run").await?.expect(&[200])?.json();
         to = began.elapsed();
         println!("{} tags were deleted in {:.1?}", report["deleted"], to - from);
-        // For as long, because slow pushes are rare, and then any of them is the slowest.
-        tokio::time::sleep(to - from).await;
+        tokio::time::sleep(WITHOUT_RETENTION).await;
         Ok(())
     })
     .await?;
