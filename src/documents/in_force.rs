@@ -14,7 +14,7 @@
 //!
 //! Immutable tags, quotas and blocked digests stay in force in any case, because the state machine has its own copy of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
 use flotilla_raft::{DocumentName, DocumentVersion, Registry, RepositoryName};
@@ -137,6 +137,11 @@ impl InForce {
 
     pub(crate) fn signers(&self, registry: &Registry) -> Result<Vec<Arc<Signer>>, StorageError> {
         self.signers_at(registry, NOW)
+    }
+
+    /// The repositories in which signers keep the signatures of images that are elsewhere.
+    pub(crate) fn signature_repositories(&self, registry: &Registry) -> Result<HashSet<RepositoryName>, StorageError> {
+        Ok(self.signers(registry)?.iter().filter_map(|signer| signer.repository.clone()).collect())
     }
 
     /// The signers at an applied revision.

@@ -1,5 +1,6 @@
 //! How the manifests of a repository are connected, by the state of this node.
 
+use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use flotilla_raft::{ManifestRecord, Referrer, Registry, RepositoryName, Tag};
@@ -169,13 +170,16 @@ impl<'a> ImageGraph<'a> {
         Ok(found)
     }
 
-    /// The indexes that contain a manifest and have attachments. cosign only signs the index, unless it is told otherwise, so
-    /// an image that is named by the digest of its platform depends on them.
-    pub(crate) fn signed_containers(&self, digest: Digest) -> Read<Vec<Digest>> {
+    /// The indexes that contain a manifest and have attachments, here or in one of the repositories of signers. cosign only
+    /// signs the index, unless it is told otherwise, so an image that is named by the digest of its platform depends on them.
+    pub(crate) fn signed_containers(&self, digest: Digest, of_signers: &HashSet<RepositoryName>) -> Read<Vec<Digest>> {
         let mut signed = Vec::new();
         for index in self.containers(digest, Self::SIGNING_MAX)? {
-            if !self.attachments(&index)?.is_empty() {
-                signed.push(index);
+            for repository in of_signers.iter().chain([self.repository]) {
+                if !(ImageGraph { repository, ..*self }).attachments(&index)?.is_empty() {
+                    signed.push(index);
+                    break;
+                }
             }
         }
         Ok(signed)

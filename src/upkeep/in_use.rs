@@ -158,28 +158,41 @@ impl InUse {
         Ok(images)
     }
 
-    /// The manifests that belong to these images, and the indexes whose signatures cover them.
+    /// The manifests that belong to these images, the indexes whose signatures cover them, and what signers have attached
+    /// to any of these in their own repositories. Blocks.
     pub(crate) fn manifests(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
-        let mut manifests = self.resolved(registry)?;
-        for (repository, digest) in manifests.clone() {
-            if !registry.repository_exists(&repository)? {
-                continue;
-            }
-            let images = ImageGraph::new(registry, &repository);
-            let mut needed = images.whole([digest])?;
-            for index in images.signed_containers(digest)? {
-                needed.push(index);
-                needed.extend(images.whole(images.attachments(&index)?)?);
+        let mut manifests = HashSet::new();
+        for (repository, digest) in self.resolved(registry)? {
+            let needed = self.needed_by(ImageGraph::new(registry, &repository), digest)?;
+            for of_signer in &self.signatures {
+                let signatures = ImageGraph::new(registry, of_signer);
+                for subject in &needed {
+                    let attached = signatures.whole(signatures.attachments(subject)?)?;
+                    manifests.extend(attached.into_iter().map(|part| (of_signer.clone(), part)));
+                }
             }
             manifests.extend(needed.into_iter().map(|part| (repository.clone(), part)));
         }
         Ok(manifests)
     }
 
+    /// The manifests of its own repository that an image needs to be admitted and pulled. Blocks.
+    fn needed_by(&self, images: ImageGraph<'_>, image: Digest) -> Result<Vec<Digest>, StorageError> {
+        let mut needed = images.whole([image])?;
+        for index in images.signed_containers(image, &self.signatures)? {
+            needed.push(index);
+            needed.extend(images.whole(images.attachments(&index)?)?);
+            // Admission only gets from the image to a signed index through the indexes between them.
+            let containers = images.containers(image, ImageGraph::SIGNING_MAX)?;
+            needed.extend(images.digests(index)?.into_iter().filter(|part| containers.contains(part)));
+        }
+        Ok(needed)
+    }
+
     /// Finds the indexes for [`InUse::needs_signatures_of`]. Blocks.
     fn with_signing(mut self, registry: &Registry) -> Result<Self, StorageError> {
         for (repository, digest) in self.resolved(registry)? {
-            let indexes = ImageGraph::new(registry, &repository).signed_containers(digest)?;
+            let indexes = ImageGraph::new(registry, &repository).signed_containers(digest, &self.signatures)?;
             self.signing.extend(indexes.into_iter().map(|index| (repository.clone(), index)));
         }
         Ok(self)
@@ -271,8 +284,7 @@ impl Upkeep {
 
     async fn in_use_by(&self, age: Age, besides: Option<Uuid>) -> Result<InUse, CollectError> {
         let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
-        let signers = blocking(move || documents.signers(&registry)).await??;
-        let signatures = signers.iter().filter_map(|signer| signer.repository.clone()).collect();
+        let signatures = blocking(move || documents.signature_repositories(&registry)).await??;
         let (own, others) = (self.own_workloads(age).await?, self.reporters().all().await?);
         let followers = self.followers().clone();
         let at_followers = blocking(move || followers.images(besides)).await??;

@@ -81,6 +81,7 @@ mod secrets;
 mod shipped;
 mod signals;
 mod signatures;
+mod signed_platforms;
 mod space;
 mod stand_in;
 mod standalone;

@@ -32,6 +32,7 @@ pub(super) struct PromotionRoute {
     pub(super) source: NamedImage,
     pub(super) target: Repository,
     pub(super) tag: Tag,
+    view: View,
 }
 
 impl PromotionRoute {
@@ -49,7 +50,7 @@ impl PromotionRoute {
         node.follows.check_change(target.repository.name())?;
         let tag = target.name.tag.clone().or(source.name.tag.clone()).or(source.tag());
         match tag.filter(|tag| target.name.digest.is_none() && tag.companion_of().is_none()) {
-            Some(tag) => Ok(Self { source, target: target.repository, tag }),
+            Some(tag) => Ok(Self { source, target: target.repository, tag, view }),
             None => Err(refused(format_args!("{}: the target needs an ordinary tag, as in {path}:v1", target.name))),
         }
     }
@@ -97,7 +98,8 @@ impl PromotionPlan {
             let (repository, tag, rule) = (route.target.name().clone(), route.tag.clone(), rule.to_owned());
             return Err(Refusal::TagImmutable { repository, tag, rule }.into());
         }
-        let found = blocking_http(move || SourceManifests::of(&source, digest)).await?;
+        let view = route.view.clone();
+        let found = blocking_http(move || SourceManifests::of(&source, digest, &view)).await?;
         let mut plan = Self { route, digest, parts: found.parts, manifests: Vec::new(), omissions: Vec::new() };
         plan.check_not_blocked(node)?;
         let (mut usable, mut left_out) = (HashSet::new(), 0);
@@ -219,7 +221,7 @@ impl PromotionPlan {
         namespaces: &[String],
         warnings: &mut Vec<String>,
     ) -> Result<(), HttpError> {
-        let PromotionRoute { source, target, tag } = &self.route;
+        let PromotionRoute { source, target, tag, .. } = &self.route;
         for namespace in namespaces {
             if let Some(omission) = self.omissions.first() {
                 let message =
@@ -254,7 +256,7 @@ struct SourceManifests {
 }
 
 impl SourceManifests {
-    fn of(source: &Repository, image: Digest) -> Result<Self, HttpError> {
+    fn of(source: &Repository, image: Digest, view: &View) -> Result<Self, HttpError> {
         let (images, mut all) = (source.images(), Vec::new());
         for digest in images.whole([image])? {
             all.push((images.record(&digest)?.map(|record| record.revision), digest));
@@ -277,7 +279,7 @@ impl SourceManifests {
                 open.extend(entries.into_iter().map(|entry| (entry, None)));
             }
         }
-        let depends_on_index = !images.signed_containers(image)?.is_empty();
+        let depends_on_index = !images.signed_containers(image, &view.signature_repositories()?)?.is_empty();
         Ok(Self { parts: images.digests(image)?.into_iter().collect(), manifests, depends_on_index })
     }
 }

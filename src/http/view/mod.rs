@@ -5,7 +5,7 @@ mod content;
 mod history;
 mod repository;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
@@ -262,6 +262,13 @@ impl View {
     /// The retention rules in force. Unreadable ones delete nothing.
     pub(crate) fn retention(&self) -> Arc<RetentionRules> {
         self.documents.retention(&self.registry).unwrap_or_default().content
+    }
+
+    /// The repositories of signers that the client sees.
+    pub(crate) fn signature_repositories(&self) -> Result<HashSet<RepositoryName>, StorageError> {
+        let mut repositories = self.documents.signature_repositories(&self.registry)?;
+        repositories.retain(|repository| self.sees(repository));
+        Ok(repositories)
     }
 
     /// The names of this registry in the settings.
