@@ -18,6 +18,8 @@ use crate::api::status::ClusterStatus;
 use crate::cli::api::Node;
 use crate::cli::documents::text_at;
 use crate::documents::follow::Follow;
+use crate::documents::settings::Settings;
+use crate::documents::signer::Signer;
 use crate::follow::{FollowState, FollowStatus};
 use crate::values::{path, tree};
 
@@ -78,6 +80,7 @@ impl CheckSites {
         let there = here.other_site(urls, follow.ca.clone(), self.other_secret_file.clone());
         let (answer, _) = here.get::<FollowList>(&format!("{PATH}?ask={}", status.name)).await?;
         let mut obstacles = own_obstacles(&status, &answer);
+        obstacles.extend(uncopied_signatures(here).await?);
         let mut differences = Vec::new();
         // Release 0.14 does not list its secret files.
         if !status.upgrade_pending {
@@ -138,6 +141,24 @@ fn obstacle_in(status: &FollowStatus, site: &str) -> Option<String> {
         FollowState::Following | FollowState::Leading => None,
         _ => Some(format!("{site} is {state}")),
     }
+}
+
+/// The signers whose repositories are neither followed nor cached. After a switch, the images that they signed would be denied.
+async fn uncopied_signatures(here: &Node) -> anyhow::Result<Vec<String>> {
+    let follows = follows_of(here).await?;
+    let settings = documents(here, |name| name.kind() == "settings").await?;
+    let settings = Vec::from_iter(settings.iter().filter_map(|(_, text)| Settings::parse(text).ok()));
+    let mut found = Vec::new();
+    for (name, text) in documents(here, |name| name.kind() == "signer").await? {
+        let Ok(Signer { repository: Some(repository), .. }) = Signer::parse(&text) else { continue };
+        let is_followed = follows.iter().any(|follow| follow.scope.covers(repository.as_str()));
+        let mut upstreams = settings.iter().flat_map(|settings| settings.upstreams.iter());
+        let is_cached = upstreams.any(|upstream| upstream.remote(&repository).is_some());
+        if !is_followed && !is_cached {
+            found.push(format!("the signatures of {name} are not copied: follow the repository {repository} as well"));
+        }
+    }
+    Ok(found)
 }
 
 /// The other site needs a document of its own to hand over, and to notice a take-over.

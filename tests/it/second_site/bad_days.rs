@@ -5,6 +5,7 @@ use chaos_tests::client::Way;
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::{Image, sha256};
 use chaos_tests::life::{TwoSitesOptions, two_sites};
+use chaos_tests::signing::Key;
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use serde_json::Value;
@@ -12,6 +13,7 @@ use serde_json::Value;
 use super::{APP, catch_up, follow, history, on_sites, on_sites_with, single, status_when};
 use crate::fixture::{RUNTIME, SOON, add, command, has_file, on_cluster_with, push_small, succeeds, tags_of};
 use crate::stand_in::{Proxy, status};
+use crate::upstreams::settings;
 
 /// Lets each site ask the other. The first one leads.
 async fn pair(source: &Cluster, follower: &Cluster, more: &str) -> Result<()> {
@@ -150,6 +152,26 @@ fn a_run_from_git_only_prunes_the_copies_that_it_has_declared() -> Result<()> {
         b.client().get("/api/v1/documents/robot/ci").await?.expect(&[200])?;
         sync(b, robot).await?;
         ensure!(sync(b, other).await?.contains("robot/ci deleted"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_check_names_the_signer_whose_signatures_would_stay_behind() -> Result<()> {
+    on_sites(async |a, b| {
+        pair(a, b, "repositories: [team/**]").await?;
+        let key = Key::new()?;
+        let mut documents = vec![settings(&a.node(0).url, "")];
+        for (name, repository) in [("followed", "team/sigs"), ("cached", "hub/sigs"), ("left", "sigs")] {
+            documents.push(format!("{}repository: {repository}\n", key.signer(name)));
+        }
+        for site in [a, b] {
+            site.client().apply(&documents.join("---\n")).await?;
+        }
+        let (is_ready, said) = command(b, &["follow", "check"]).await?;
+        let lines = Vec::from_iter(said.lines().filter(|line| line.contains("signatures")));
+        let wanted = "- the signatures of signer/left are not copied: follow the repository sigs as well";
+        ensure!(!is_ready && lines == [wanted], "{said}");
         Ok(())
     })
 }
