@@ -118,13 +118,15 @@ impl InUse {
         Ok(names)
     }
 
-    /// The manifests of the images in some repositories, with their platforms but without their attachments. Blocks.
+    /// The manifests of the images in some repositories, and of the indexes whose signatures cover them. They include all
+    /// platforms, but no attachments. Blocks.
     pub(crate) fn images_in(
         &self,
         registry: &Registry,
         repositories: &HashSet<&RepositoryName>,
     ) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
-        let mut images = Vec::from_iter(self.digests.iter().filter(|(it, _)| repositories.contains(it)).cloned());
+        let digests = self.digests.union(&self.signing);
+        let mut images = Vec::from_iter(digests.filter(|(it, _)| repositories.contains(it)).cloned());
         for (repository, tag) in self.tags.iter().filter(|(it, _)| repositories.contains(it)) {
             images.extend(registry.tag(repository, tag)?.map(|record| (repository.clone(), record.digest)));
         }

@@ -7,10 +7,11 @@ use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, sha256};
+use chaos_tests::signing::Key;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, add, command, on_cluster_with, push_small, succeeds, tags_of, want};
+use crate::fixture::{SOON, add, command, on_cluster_with, push_index, push_small, succeeds, tags_of, want};
 use crate::reporters;
 
 const APP: &str = "team/app";
@@ -140,6 +141,34 @@ fn what_runs_at_the_follower_stays_available_by_digest() -> Result<()> {
         here.pull_manifest(APP, &runs.digest, &runs.digest).await?;
         here.pull_blob(APP, &sha256(&runs.blobs[1])).await?;
         report_until_gone(&[], &runs).await.map(drop)
+    })
+}
+
+#[test]
+fn a_follower_keeps_the_index_that_it_has_signed_for_a_running_platform() -> Result<()> {
+    on_sites(async |source, follower| {
+        let (there, here) = (source.client(), follower.client());
+        let (signed, platforms) = push_index(&there, APP, "signed", &["amd64", "arm64"]).await?;
+        let (idle, _) = push_index(&there, APP, "idle", &["amd64"]).await?;
+        let key = Key::new()?;
+        here.apply(&format!("{}repository: sigs\n---\n{{kind: cluster, name: v1}}", key.signer("own"))).await?;
+        key.sign(&here, "sigs", &signed).await?;
+        follow(follower, source, "repositories: [team/**]").await?;
+        catch_up(follower, &there).await?;
+        let report = async || {
+            let turn = here.get(reporters::PATH).await?.json();
+            reporters::report(&here, &turn, "uid", &[&platforms[0]], 200).await
+        };
+        report().await?;
+        succeeds(source, &["repository", "delete", APP, "--yes"]).await?;
+        until_ok(SOON, "the unused index is deleted", async || {
+            report().await?;
+            Ok(here.manifest(APP, &idle).await?.expect(&[404])?)
+        })
+        .await?;
+        catch_up(follower, &there).await?;
+        here.manifest(APP, &signed).await?.expect(&[200])?;
+        Ok(())
     })
 }
 
