@@ -93,10 +93,10 @@ impl Fetcher {
         });
         let (is_index, containers) = found.await??;
         // cosign signs the index, not its platforms.
-        let mut result = match self.wants_signatures()? && containers.is_empty() {
-            true => self.signatures_of(cached, pulled, cached.upstream.fresh_for).await,
-            false => Ok(()),
-        };
+        let mut result = Ok(());
+        if self.wants_signatures()? && containers.is_empty() {
+            result = self.signatures_of_image(cached, pulled).await;
+        }
         let registry = self.0.consensus.registry();
         for index in if is_index { vec![pulled] } else { containers } {
             let listed: Vec<_> = self.document(cached, &index).await?.attestations().take(FETCHED_MAX).collect();

@@ -244,8 +244,13 @@ impl Fetcher {
 
     /// Whether the image is here that something is attached to. Then that stays: it is evicted after the image.
     fn is_here(&self, repository: &RepositoryName, subject: Option<Digest>) -> Result<bool, StorageError> {
+        let Some(subject) = subject else { return Ok(false) };
         let registry = self.0.consensus.registry();
-        subject.map_or(Ok(false), |subject| Ok(registry.manifest(repository, &subject)?.is_some()))
+        // The images of a signer's repository are elsewhere.
+        if self.0.upkeep.documents().signature_repositories(registry)?.contains(repository) {
+            return registry.manifest_exists(&subject);
+        }
+        Ok(registry.manifest(repository, &subject)?.is_some())
     }
 
     /// Calls `each` for every fetched image that can be deleted. A client that uses an index also uses its images, so

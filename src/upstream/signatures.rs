@@ -63,18 +63,27 @@ impl Fetcher {
         }
     }
 
+    /// Fetches the signatures of a cached image from everywhere that admission would ask for them: its own upstream, and
+    /// those of the repositories of signers.
+    pub(super) async fn signatures_of_image(&self, cached: &Cached, image: Digest) -> Result<(), RemoteError> {
+        let mut result = self.signatures_of(cached, image, cached.upstream.fresh_for).await;
+        let mut of_signers = self.0.upkeep.documents().signature_repositories(self.0.consensus.registry())?;
+        of_signers.remove(&cached.repository);
+        for repository in of_signers {
+            if let Some(other) = self.cached(&repository)? {
+                result = result.and(self.signatures_of(&other, image, other.upstream.fresh_for).await);
+            }
+        }
+        result
+    }
+
     /// Whether there are signers. Without any, the requests would only use up the limit of the upstream.
     pub(super) fn wants_signatures(&self) -> Result<bool, StorageError> {
         Ok(!self.0.upkeep.documents().signers(self.0.consensus.registry())?.is_empty())
     }
 
     /// Asks the upstream for the signatures of a manifest, unless that was done within `fresh_for` and they are still here.
-    pub(super) async fn signatures_of(
-        &self,
-        cached: &Cached,
-        subject: Digest,
-        fresh_for: Duration,
-    ) -> Result<(), RemoteError> {
+    async fn signatures_of(&self, cached: &Cached, subject: Digest, fresh_for: Duration) -> Result<(), RemoteError> {
         let key = (cached.repository.clone(), subject);
         let last = self.0.signatures.attempts.get(&key);
         if let Some(Attempt { result, ended, stored }) = &last

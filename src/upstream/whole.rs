@@ -86,11 +86,7 @@ impl Fetcher {
         for blob in blobs {
             self.keep_blob(&cached, blob).await?;
         }
-        if self.wants_signatures()? {
-            self.signatures_of(&cached, digest, cached.upstream.fresh_for).await
-        } else {
-            Ok(())
-        }
+        if self.wants_signatures()? { self.signatures_of_image(&cached, digest).await } else { Ok(()) }
     }
 
     /// Stores an image with all platforms and attachments. Returns its digest, and why attachments may be missing; `None` if its

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::proxy::Behaviour;
 use super::{pull, settings, with_upstream};
 use crate::fixture::{SOON, has, is_error, want};
-use crate::stand_in::on_registries_with;
+use crate::stand_in::{on_registries_with, status};
 
 #[test]
 #[ignore = "slow"]
@@ -172,6 +172,53 @@ fn a_signed_image_is_admitted_right_after_its_eviction() -> Result<()> {
             Ok(())
         })
         .await?;
+        let verdict = review().await?;
+        ensure!(verdict.allowed, "{}", verdict.message);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_signature_in_the_cached_repository_of_a_signer_comes_with_its_image_and_stays_with_it() -> Result<()> {
+    on_registries_with(Options { nodes: 1, webhooks: true, ..Options::default() }, async |origin, proxy, cluster| {
+        let (there, client) = (origin.client(), cluster.client());
+        let key = Key::new()?;
+        let signed = Image::random(&mut rand::rng(), &[20_000]);
+        there.push("web", "v1", &signed, Way::Put).await?;
+        key.sign(&there, "sigs", &signed.digest).await?;
+        // This tag keeps the image, but not its signature.
+        let immutable = "immutable_tags: [{name: fixed, repositories: hub/web, tags: 'v*'}]\n";
+        client.apply(&settings(&proxy.url, immutable).replace("fresh_for: 1s", "fresh_for: 1h")).await?;
+        client.apply("{kind: retention, quotas: [{repositories: 'hub/**', limit: 1MB}]}").await?;
+        client.apply(&format!("{}repository: hub/sigs\n", key.signer("a"))).await?;
+        let rules = "rules: [{images: ['**'], verb: {require: {signed: [a]}}}]";
+        client.apply(&format!("{{kind: policy, name: p, mode: enforce, default: approve, {rules}}}")).await?;
+
+        client.manifest("hub/web", "v1").await?.expect(&[200])?;
+        pull(&client, "hub/web", &signed).await?;
+        until_ok(SOON, "the pull has fetched the signature", async || {
+            let catalog = client.get("/v2/_catalog").await?.text();
+            ensure!(catalog.contains("hub/sigs"), "{catalog}");
+            Ok(())
+        })
+        .await?;
+        let api_server = cluster.api_server()?;
+        let review = async || api_server.call(Hook::Validate, &pod("any", &["hub.example/web:v1"])).await;
+        ensure!(review().await?.allowed);
+
+        for tag in ["first", "second"] {
+            let large = Image::random(&mut rand::rng(), &[600_000]);
+            there.push("large", tag, &large, Way::Put).await?;
+            until_ok(SOON, "it is the only large image", async || {
+                client.manifest("hub/large", tag).await?.expect(&[200])?;
+                pull(&client, "hub/large", &large).await?;
+                let stored = client.get("/v2/hub/large/tags/list?stored=true").await?.expect(&[200])?.json();
+                ensure!(stored["tags"] == json!([tag]), "{stored}");
+                Ok(())
+            })
+            .await?;
+        }
+        proxy.now(|_| status(503));
         let verdict = review().await?;
         ensure!(verdict.allowed, "{}", verdict.message);
         Ok(())
