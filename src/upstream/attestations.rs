@@ -148,9 +148,7 @@ impl Fetcher {
             Reference::Tag(tag) => tag.companion_of(),
             Reference::Digest(_) => manifest.subject.as_ref().map(|subject| subject.digest),
         };
-        if let Some(subject) = subject
-            && self.0.consensus.registry().manifest(&cached.repository, &subject)?.is_some()
-        {
+        if self.has_subject(&cached.repository, subject)? {
             return Ok(true);
         }
         let images = ImageGraph::new(self.0.consensus.registry(), &cached.repository);

@@ -211,7 +211,7 @@ impl Fetcher {
             let page = registry.tag_records(repository, last.as_ref(), PAGE)?;
             for (tag, record) in &page {
                 let is_set = !record.actor.starts_with(UPSTREAM_ACTOR) || rules.immutable(repository, tag).is_some();
-                if !is_set && !self.is_here(repository, tag.companion_of())? {
+                if !is_set && !self.has_subject(repository, tag.companion_of())? {
                     continue;
                 }
                 let whole = ImageGraph::new(registry, repository).whole([record.digest])?;
@@ -242,17 +242,6 @@ impl Fetcher {
         }
     }
 
-    /// Whether the image is here that something is attached to. Then that stays: it is evicted after the image.
-    fn is_here(&self, repository: &RepositoryName, subject: Option<Digest>) -> Result<bool, StorageError> {
-        let Some(subject) = subject else { return Ok(false) };
-        let registry = self.0.consensus.registry();
-        // The images of a signer's repository are elsewhere.
-        if self.0.upkeep.documents().signature_repositories(registry)?.contains(repository) {
-            return registry.manifest_exists(&subject);
-        }
-        Ok(registry.manifest(repository, &subject)?.is_some())
-    }
-
     /// Calls `each` for every fetched image that can be deleted. A client that uses an index also uses its images, so
     /// `indexes` gets the time for each of these.
     fn each_unneeded(
@@ -277,7 +266,8 @@ impl Fetcher {
                     *latest = used_ms.max(*latest);
                 }
                 let is_kept = kept.contains(&(repository.clone(), *digest)) || record.blobs.contains(needed);
-                if is_kept || self.is_here(repository, images.subject_of(digest)?)? {
+                // An attachment is evicted after its image.
+                if is_kept || self.has_subject(repository, images.subject_of(digest)?)? {
                     continue;
                 }
                 // Somebody may have pushed it before the repository belonged to an upstream.

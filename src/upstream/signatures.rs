@@ -63,18 +63,41 @@ impl Fetcher {
         }
     }
 
-    /// Fetches the signatures of a cached image from everywhere that admission would ask for them: its own upstream, and
-    /// those of the repositories of signers.
+    /// Fetches the signatures of a cached image from every upstream that admission would ask for them.
     pub(super) async fn signatures_of_image(&self, cached: &Cached, image: Digest) -> Result<(), RemoteError> {
-        let mut result = self.signatures_of(cached, image, cached.upstream.fresh_for).await;
-        let mut of_signers = self.0.upkeep.documents().signature_repositories(self.0.consensus.registry())?;
-        of_signers.remove(&cached.repository);
-        for repository in of_signers {
-            if let Some(other) = self.cached(&repository)? {
-                result = result.and(self.signatures_of(&other, image, other.upstream.fresh_for).await);
+        let beside_image = self.signatures_of(cached, image, cached.upstream.fresh_for).await;
+        let of_signers = self.signatures_of_signers(cached, image).await;
+        beside_image.and(of_signers)
+    }
+
+    /// Fetches the signatures of a cached image into those repositories of signers that are cached.
+    pub(super) async fn signatures_of_signers(&self, cached: &Cached, image: Digest) -> Result<(), RemoteError> {
+        let mut repositories = self.0.upkeep.documents().signature_repositories(self.0.consensus.registry())?;
+        repositories.remove(&cached.repository);
+        let mut result = Ok(());
+        for repository in repositories {
+            let Some(of_signer) = self.cached(&repository)? else { continue };
+            if let Err(error) = self.signatures_of(&of_signer, image, of_signer.upstream.fresh_for).await {
+                // Callers would take a limit or an outage for that of the image's upstream, and leave its other images out.
+                result = Err(RemoteError::invalid(format!("cannot fetch signatures into {repository}: {error}")));
             }
         }
         result
+    }
+
+    /// Whether the image is here that an attachment in this repository belongs to.
+    pub(super) fn has_subject(
+        &self,
+        repository: &RepositoryName,
+        subject: Option<Digest>,
+    ) -> Result<bool, StorageError> {
+        let Some(subject) = subject else { return Ok(false) };
+        let registry = self.0.consensus.registry();
+        // The images of a signer's repository are elsewhere.
+        if self.0.upkeep.documents().signature_repositories(registry)?.contains(repository) {
+            return registry.manifest_exists(&subject);
+        }
+        Ok(registry.manifest(repository, &subject)?.is_some())
     }
 
     /// Whether there are signers. Without any, the requests would only use up the limit of the upstream.

@@ -133,9 +133,10 @@ impl Fetcher {
                 }
             }
         }
+        let of_signers = self.signatures_of_signers(&cached, image).await;
         // Other nodes may have stored the blobs.
         self.0.consensus.read_barrier().await.map_err(|error| RemoteError::unavailable(error.to_string()))?;
-        Ok(Some((image, failure)))
+        Ok(Some((image, failure.or(of_signers.err()))))
     }
 
     /// Stores a manifest and all below it, with their blobs. Returns their digests.

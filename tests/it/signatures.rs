@@ -477,3 +477,25 @@ fn the_cache_keeps_signatures_with_their_image_and_an_upstream_that_is_away_leav
         it.admits("signed", "hub.example/tool:pulled").await
     })
 }
+
+#[test]
+fn a_promotion_asks_the_upstream_of_a_signer_whose_signatures_need_no_age_of_their_own() -> Result<()> {
+    on_registries_with(single(), async |origin, proxy, cluster| {
+        let (client, key) = (cluster.client(), Key::new()?);
+        let (image, _) = push_small(origin, "app", "v1").await?;
+        client.apply(&format!("{}repository: hub/sigs\n", key.signer("release"))).await?;
+        client.apply(&settings(&proxy.url, "")).await?;
+        proxy.now(|request| if request.path().starts_with("/v2/sigs/") { status(500) } else { None });
+        let said = succeeds(cluster, &["promote", "hub/app:v1", "prod:v1"]).await?;
+        ensure!(said.contains("cannot fetch signatures into hub/sigs"), "{said}");
+
+        proxy.now(|_| None);
+        client.apply(&settings(&proxy.url, "").replace("fresh_for: 1s", "fresh_for: 1s, min_age: 7d")).await?;
+        let signature = sha256(&key.sign(&origin.client(), "sigs", &image.digest).await?);
+        until_ok(SOON, "the new signature is served", async || {
+            Ok(client.manifest("hub/sigs", &signature).await?.expect(&[200])?)
+        })
+        .await
+        .map(drop)
+    })
+}
