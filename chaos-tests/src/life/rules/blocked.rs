@@ -40,7 +40,8 @@ fn to_block(model: &Model, name: Reference, scope: Scope) -> BTreeSet<Manifest> 
     }
     let current = model.upstream.resolve(name).or(model.held.resolve(name));
     let earlier = name.lone_tag().into_iter().flat_map(|tag| model.history(repository, tag));
-    let in_pods = model.pods.iter().filter(|pod| pod.spec == name).filter_map(|pod| pod.runs);
+    // A reporter has no permission to get a digest blocked.
+    let in_pods = model.pods.iter().filter(|pod| pod.spec == name && !pod.is_remote).filter_map(|pod| pod.runs);
     let all =
         current.into_iter().chain(earlier).chain(in_pods).flat_map(|version| model.known_tree((repository, version)));
     match scope {
