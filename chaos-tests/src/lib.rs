@@ -26,6 +26,7 @@ pub mod machines;
 pub mod namespaces;
 pub mod nemesis;
 pub mod offered;
+mod originals;
 pub mod ports;
 pub mod process;
 pub mod proxy;

@@ -1,13 +1,10 @@
 //! Images of another registry: many clients pull one that no node has, also while the node that fetches it is killed. Then
 //! more images are pulled than the cache may keep.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
+use anyhow::{Context, ensure};
 use futures::future::try_join_all;
 use rand::seq::IndexedRandom as _;
 use tokio::task::JoinSet;
@@ -16,7 +13,8 @@ use super::MIB;
 use crate::balancer::Balancer;
 use crate::client::{Client, Pushed, RequestError, Way};
 use crate::cluster::{Cluster, Options};
-use crate::image::{Image, sha256};
+use crate::image::Image;
+use crate::originals::Originals;
 use crate::wait::{self, until_ok};
 use crate::workload::random;
 
@@ -69,15 +67,15 @@ async fn fetch_once(
     let image = Image::random(&mut random, &[mib * MIB as usize / LAYERS; LAYERS]);
     let repository = if is_killed { "killed" } else { "whole" };
     let pushed = upstream.client().push(repository, "v1", &image, Way::Put).await?;
-    let blobs = Arc::new(BTreeMap::from_iter(image.blobs.into_iter().map(|blob| (sha256(&blob), blob))));
+    let originals = Originals::of(image);
     let sent_mib = async || Ok::<_, anyhow::Error>(sent_bytes(upstream).await? / MIB as f64);
     let (before, began) = (sent_mib().await?, Instant::now());
     let mut pulls = JoinSet::new();
     for number in 0..clients {
         let client = cluster.client().starting_at(number).with_timeout(PULLED_WITHIN);
         let pushed = pushed.clone();
-        let blobs = blobs.clone();
-        pulls.spawn(async move { pull_and_compare(&client, &pushed, &blobs).await });
+        let originals = originals.clone();
+        pulls.spawn(async move { pull_and_compare(&client, &pushed, &originals).await });
     }
     if is_killed {
         until_ok(PULLED_WITHIN, "half of it has arrived", async || {
@@ -185,31 +183,19 @@ async fn pull(client: &Client, pushed: &Pushed) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Pulls an image, with several attempts for each blob, and compares it with these blobs, by digest. Hashing what all clients
-/// pull would take much longer than serving it.
-async fn pull_and_compare(client: &Client, pushed: &Pushed, blobs: &BTreeMap<String, Bytes>) -> anyhow::Result<()> {
+/// Pulls an image, with several attempts for each blob. Wrong bytes get no second attempt.
+async fn pull_and_compare(client: &Client, pushed: &Pushed, originals: &Originals) -> anyhow::Result<()> {
     let repository = format!("hub/{}", pushed.repository);
     for digest in blobs_of(client, &repository, &pushed.tag).await? {
-        let expected = blobs.get(&digest).with_context(|| format!("{digest} was never pushed"))?;
-        let path = format!("/v2/{repository}/blobs/{digest}");
         let mut attempts = 1;
-        loop {
-            match is_served(client, &path, expected).await {
-                Ok(true) => break,
-                Ok(false) => bail!("{path} has other bytes than were pushed"),
-                Err(_) if attempts < ATTEMPTS => attempts += 1,
-                Err(error) => return Err(error.into()),
+        while let Err(error) = originals.pull_blob(client, &repository, &digest).await {
+            if matches!(error, RequestError::Wrong(_)) || attempts == ATTEMPTS {
+                return Err(error.into());
             }
+            attempts += 1;
         }
     }
     Ok(())
-}
-
-/// Whether a download has exactly these bytes.
-async fn is_served(client: &Client, path: &str, expected: &[u8]) -> Result<bool, RequestError> {
-    let mut rest = Some(expected);
-    client.download(path, |piece| rest = rest.and_then(|rest| rest.strip_prefix(piece))).await?;
-    Ok(rest.is_some_and(<[u8]>::is_empty))
 }
 
 /// The digests of an image's config and layers.

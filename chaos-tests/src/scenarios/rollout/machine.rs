@@ -9,6 +9,7 @@ use reqwest::{Certificate, Method, Url};
 
 use crate::client::{Client, http};
 use crate::image::ANY_MANIFEST;
+use crate::originals::Originals;
 
 /// How long containerd waits for a TLS handshake, and for the beginning of a response.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
@@ -22,6 +23,14 @@ const DOWNLOAD_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 /// A name and a password or token.
 pub(super) type Credentials = (&'static str, String);
+
+/// The image that a rollout pulls.
+#[derive(Clone)]
+pub(super) struct Target {
+    pub(super) repository: String,
+    pub(super) digest: String,
+    pub(super) originals: Originals,
+}
 
 /// A machine that has no connection yet.
 pub(super) struct Machine {
@@ -42,8 +51,9 @@ impl Machine {
         Ok(Self { client: Client::over(http, vec![url.to_owned()]).with_timeout(DOWNLOAD_LIMIT), credentials })
     }
 
-    /// Pulls an image and verifies its digests. Returns how long the login took.
-    pub(super) async fn pull(self, repository: String, digest: String) -> anyhow::Result<Duration> {
+    /// Pulls an image and verifies its content. Returns how long the login took.
+    pub(super) async fn pull(self, target: Target) -> anyhow::Result<Duration> {
+        let Target { repository, digest, originals } = target;
         let (tag, accept) = (format!("/v2/{repository}/manifests/v1"), [("accept", ANY_MANIFEST)]);
         let refused = self.client.send(Method::HEAD, &tag, &accept, "".into()).await?.expect(&[401])?;
         let began = Instant::now();
@@ -53,9 +63,11 @@ impl Machine {
         ensure!(resolved.header("docker-content-digest") == Some(&digest), "the tag has another digest");
         let manifest = client.pull_manifest(&repository, &digest, &digest).await?.json();
         let download = |blob: &serde_json::Value| {
-            let (client, repository) = (client.clone(), repository.clone());
+            let client = client.clone();
+            let repository = repository.clone();
+            let originals = originals.clone();
             let digest = blob["digest"].as_str().unwrap_or_default().to_owned();
-            async move { client.pull_blob(&repository, &digest).await }
+            async move { originals.pull_blob(&client, &repository, &digest).await }
         };
         download(&manifest["config"]).await?;
         let layers: Vec<_> = manifest["layers"].as_array().context("layers")?.iter().map(download).collect();

@@ -12,13 +12,14 @@ use anyhow::ensure;
 use tokio::task::JoinSet;
 
 use super::MIB;
-use crate::client::{Client, Pushed, Way};
+use crate::client::{Client, Way};
 use crate::fixture::add;
 use crate::image::Image;
 use crate::kubernetes::Kubernetes;
+use crate::originals::Originals;
 use crate::tools;
 use crate::workload::random;
-use machine::{Credentials, Machine};
+use machine::{Credentials, Machine, Target};
 use registry::Deployed;
 
 /// The most memory that a node may use, in MiB.
@@ -177,16 +178,17 @@ impl Rollouts {
         Ok(tokens.into_iter().map(|token| ("token", token)).collect())
     }
 
-    async fn push(&self, client: &Client, repository: &str, size: usize, number: u64) -> anyhow::Result<Pushed> {
+    async fn push(&self, client: &Client, repository: &str, size: usize, number: u64) -> anyhow::Result<Target> {
         let image = Image::random(&mut random(self.seed, 31, number), &LAYERS.map(|percent| size * percent / 100));
-        Ok(client.push(repository, "v1", &image, Way::Put).await?)
+        let pushed = client.push(repository, "v1", &image, Way::Put).await?;
+        Ok(Target { repository: pushed.repository, digest: pushed.digest, originals: Originals::of(image) })
     }
 
     /// One rollout. The machines take the credentials in turn. The API server is asked about `accounts` ServiceAccounts.
     async fn run(
         &self,
         title: &str,
-        image: &Pushed,
+        image: &Target,
         credentials: &[Credentials],
         addresses: Addresses,
         accounts: usize,
@@ -194,7 +196,7 @@ impl Rollouts {
         let machines = self.machines(credentials, addresses)?;
         let before = (pods::requests(&self.kubernetes)?, self.deployed.upstream_requests().await?);
         let began = Instant::now();
-        let pull = |machine: Machine| machine.pull(image.repository.clone(), image.digest.clone());
+        let pull = |machine: Machine| machine.pull(image.clone());
         let pulls = machines.into_iter().map(pull).collect::<JoinSet<_>>().join_all().await;
         let took = began.elapsed();
         let to_api_server = pods::requests(&self.kubernetes)? - before.0;
