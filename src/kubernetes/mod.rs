@@ -68,8 +68,9 @@ const FAILURE_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a request waits for the API server, unless it is part of a list.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
-/// The most questions about permissions that are asked at once.
-const ASKED_MAX: usize = 100;
+/// The most questions about permissions that are asked at once. Each needs a connection of its own. With many more,
+/// the TLS handshakes of a rollout alone keep a busy API server from answering within [`ANSWER_LIMIT`].
+const ASKED_MAX: usize = 20;
 
 /// The most questions that may wait until they are asked, and for how long. Each machine of a rollout may cause one.
 const WAITING_MAX: usize = 10_000;
