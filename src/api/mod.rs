@@ -92,7 +92,7 @@ async fn require_level(node: &Node, level: u32) -> Result<(), HttpError> {
     match node.consensus.reaches_level(level).await {
         true => Ok(()),
         false => Err(HttpError::unavailable(
-            "some nodes may run an earlier release, which would ignore this document: upgrade them, run `flotilla cluster upgrade`, and try again",
+            "some nodes may run an earlier release, which would ignore this change: upgrade them, run `flotilla cluster upgrade`, and try again",
         )),
     }
 }

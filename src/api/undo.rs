@@ -119,8 +119,8 @@ async fn require_upgrade(node: &Node) -> Result<(), HttpError> {
         return Ok(());
     }
     Err(HttpError::conflict(
-        "the upgrade to 0.14 is not complete: upgrade all nodes, and run `flotilla cluster upgrade`. Until then, `flotilla tag rollback` \
-         restores single tags",
+        "the upgrade from a release before 0.14 is not complete: upgrade all nodes, and run `flotilla cluster upgrade`. Until then, \
+         `flotilla tag rollback` restores single tags, and a repository that is deleted can only be restored from a backup",
     ))
 }
 

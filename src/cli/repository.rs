@@ -44,6 +44,8 @@ pub(super) struct List {
 }
 
 /// Delete a repository with all its images. It can be restored within `history`
+///
+/// Until an upgrade from a release before 0.14 is complete, it is erased for good.
 #[derive(Debug, clap::Args)]
 pub(super) struct Delete {
     /// The repository
@@ -128,8 +130,8 @@ impl Delete {
 }
 
 fn is_confirmed(name: &RepositoryName, erases: bool) -> anyhow::Result<bool> {
-    ensure!(std::io::stdin().is_terminal(), "Use --yes to delete {name} with all its images");
     let more = if erases { " and their history, for good" } else { "" };
+    ensure!(std::io::stdin().is_terminal(), "Use --yes to delete {name} with all its images{more}");
     prompt(format_args!("This deletes {name} with all its images{more}. Type its name to confirm:"));
     let mut typed = String::new();
     std::io::stdin().read_line(&mut typed)?;
