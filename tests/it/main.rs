@@ -90,6 +90,7 @@ mod strict_tls;
 mod surface;
 mod tags;
 mod tooling;
+mod transcripts;
 mod undo;
 mod uploads;
 mod upstreams;

@@ -77,6 +77,8 @@ impl Node {
             .args(&self.arguments)
             // It is meant for the test, and a node would take it for an unknown setting.
             .env_remove("FLOTILLA_SEED")
+            // If the tests run in a pod, the node must not use the Kubernetes cluster around them.
+            .env_remove("KUBERNETES_SERVICE_HOST")
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("a second handle of the log")?)
             .stderr(log);

@@ -1,0 +1,15 @@
+//! What a person sees on the command line: each command, its output and its exit status. The transcripts are in `snapshots/`, so a
+//! changed message shows in the diff. `INSTA_UPDATE=always cargo test --test it transcripts::` rewrites them.
+
+mod access;
+mod backup;
+mod cluster;
+mod documents;
+mod images;
+mod kubernetes;
+mod login;
+mod maintenance;
+mod masks;
+mod nodes;
+mod transcript;
+mod usage;
