@@ -10,7 +10,7 @@ use quick_cache::sync::Cache;
 
 use crate::documents::block::{Block, Blocks};
 use crate::documents::former_tag::FormerTag;
-use crate::image::ImageGraph;
+use crate::image::{ImageGraph, former_tags};
 
 /// For how many repositories the tags are remembered.
 const REPOSITORIES_MAX: usize = 10_000;
@@ -74,7 +74,7 @@ impl OfRepository {
         let mut tags = HashMap::new();
         for block in &blocks.all {
             for digest in &block.digests {
-                for FormerTag { tag, .. } in FormerTag::of(registry, repository, *digest)? {
+                for FormerTag { tag, .. } in former_tags(registry, repository, *digest)? {
                     tags.entry(tag).or_insert_with(|| block.clone());
                 }
             }

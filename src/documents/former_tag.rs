@@ -3,15 +3,8 @@
 
 use std::fmt;
 
-use flotilla_raft::{Registry, RepositoryName, Tag};
-use flotilla_storage::{Digest, StorageError};
+use flotilla_raft::{RepositoryName, Tag};
 use serde::{Deserialize, Serialize};
-
-use crate::image::ImageGraph;
-
-/// The most indexes that contain a blocked manifest, and the most tags of each, that are found.
-const INDEXES_MAX: usize = 100;
-const TAGS_MAX: usize = 1000;
 
 /// `REPOSITORY:TAG` in this registry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -19,28 +12,6 @@ const TAGS_MAX: usize = 1000;
 pub(crate) struct FormerTag {
     pub(crate) repository: RepositoryName,
     pub(crate) tag: Tag,
-}
-
-impl FormerTag {
-    /// Those of a manifest in a repository, and of the indexes that contain it. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
-    pub(crate) fn of(
-        registry: &Registry,
-        repository: &RepositoryName,
-        digest: Digest,
-    ) -> Result<Vec<Self>, StorageError> {
-        let (images, mut tags) = (ImageGraph::new(registry, repository).with_deleted(), Vec::new());
-        for manifest in
-            images.containers(digest, INDEXES_MAX)?.into_iter().chain(images.record(&digest)?.map(|_| digest))
-        {
-            // In this order, a tag that moves in between is found by the second.
-            tags.extend(registry.tags_of(repository, &manifest, None, TAGS_MAX)?);
-            tags.extend(registry.former_tags_of(repository, &manifest, TAGS_MAX)?);
-        }
-        Ok(tags.into_iter().map(|tag| Self { repository: repository.clone(), tag }).collect())
-    }
 }
 
 impl TryFrom<String> for FormerTag {

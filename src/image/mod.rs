@@ -8,6 +8,7 @@
 mod artifact;
 mod companion;
 mod descent;
+mod former_tags;
 mod graph;
 mod manifest;
 mod merge;
@@ -19,6 +20,7 @@ mod runnable;
 pub(crate) use artifact::{Artifact, TITLE};
 pub(crate) use companion::Companion;
 pub(crate) use descent::Descent;
+pub(crate) use former_tags::former_tags;
 pub(crate) use graph::ImageGraph;
 pub(crate) use manifest::{Descriptor, Manifest, is_index};
 pub(crate) use merge::{Merged, merged};

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::documents::former_tag::FormerTag;
-use crate::image::ImageGraph;
+use crate::image::{ImageGraph, former_tags};
 
 /// How many repositories are read at a time.
 const PAGE: usize = 1000;
@@ -73,7 +73,7 @@ impl PlaceSearch {
         let mut tags = BTreeSet::new();
         for digest in digests {
             for repository in self.repositories(digest)? {
-                tags.extend(FormerTag::of(&self.registry, &repository, *digest)?);
+                tags.extend(former_tags(&self.registry, &repository, *digest)?);
             }
         }
         Ok(tags)
