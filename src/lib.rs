@@ -4,60 +4,32 @@
 mod access;
 mod admission;
 mod api;
-mod audit;
 mod blobs;
-mod blocking;
+mod cache;
 mod cli;
-mod cluster;
-mod config;
-mod contacts;
 mod documents;
-mod escape;
-mod feed;
-mod follow;
-mod health;
-mod hooks;
+mod events;
 mod http;
-mod image;
-mod incompatible;
-mod inspection;
 mod kubernetes;
-mod lifecycle;
-mod log;
-mod name_service;
 mod node;
-mod node_id;
-mod oci;
-mod outgoing;
-mod pace;
 mod pages;
-mod peer_api;
-mod peer_client;
-mod ports;
-mod problems;
+mod peers;
+mod process;
 #[cfg(any(fuzzing, test))]
 pub mod properties;
-mod remote;
-mod reporters;
-mod reports;
-mod request_id;
-mod running;
-mod secret;
-mod shares;
-mod signals;
-mod signatures;
-mod supervisor;
-mod timestamp;
-mod undo;
-mod upkeep;
-mod uploads;
-mod upstream;
+mod registry;
+mod second_site;
+mod server;
+mod trust;
 mod values;
 
 use std::path::Path;
 use std::process::ExitCode;
 
 use flotilla_raft::network::Dialer;
+
+use crate::peers::secret;
+use crate::process::{name_service, signals};
 
 /// Runs the command line. Returns the exit code of the process.
 pub fn run() -> ExitCode {

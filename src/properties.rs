@@ -10,11 +10,11 @@ use uuid::Uuid;
 
 use crate::admission;
 use crate::documents::{join, parse_all};
-use crate::oci;
-use crate::peer_api;
-use crate::reports;
-use crate::secret;
-use crate::uploads::upload_id;
+use crate::peers::secret;
+use crate::registry::oci;
+use crate::registry::uploads::upload_id;
+use crate::server::peer_api;
+use crate::trust::scans;
 
 /// A request's path: the name of a repository never leads to another folder, and a reference in the path is written as
 /// it was read.
@@ -101,8 +101,8 @@ pub fn documents(text: &str) {
 /// A scan, an SBOM or the record of a build: it is read within its budget, and its counts are those of its rows, which are sorted
 /// and have no control characters.
 pub fn report(bytes: &[u8]) {
-    let reports::Report { summary, tables, cost } = reports::read(bytes);
-    let allowed = reports::Cost::allowed_for(bytes.len());
+    let scans::Report { summary, tables, cost } = scans::read(bytes);
+    let allowed = scans::Cost::allowed_for(bytes.len());
     assert!(cost.steps <= allowed.steps && cost.bytes <= allowed.bytes, "{cost:?}");
     let rows = tables.findings().count() + tables.packages().count();
     assert!(tables.bytes() <= cost.bytes + rows, "the tables have more than was charged, and the ends of their lines");
@@ -113,10 +113,10 @@ pub fn report(bytes: &[u8]) {
     assert!(tables.findings().is_sorted_by_key(|finding| finding.severity));
     for finding in tables.findings() {
         assert!(!format!("{}{}{}", finding.id, finding.package, finding.fixed).contains(char::is_control));
-        let question = reports::Question::Vulnerability(finding.id.to_ascii_uppercase());
+        let question = scans::Question::Vulnerability(finding.id.to_ascii_uppercase());
         assert!(tables.answer(&question, 1).findings().next().is_some());
     }
-    let _ = reports::predicate(bytes);
+    let _ = scans::predicate(bytes);
 }
 
 /// The secret file of a cluster.

@@ -15,13 +15,13 @@ use uuid::Uuid;
 pub use self::accounts::{AccountsChange, DocumentBatch};
 pub use self::following::{FirstRole, FollowAction, FollowCommand, FollowStart};
 use crate::cursor::Cursor;
-use crate::follow::FollowersAction;
 use crate::level;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
+use crate::other_clusters::ReportChange;
 use crate::referrer::Referrer;
-use crate::reported::ReportChange;
 use crate::rules::{RuleSet, SpaceRules};
+use crate::second_site::FollowersAction;
 use crate::secrets::{EndedRecords, HeldSecrets};
 
 /// The largest body, in bytes, that is part of its command and is stored in rows of the state (docs/adr/0003).

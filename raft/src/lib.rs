@@ -17,14 +17,13 @@ pub mod consensus;
 #[cfg(test)]
 mod consensus_tests;
 mod cursor;
-pub mod follow;
-mod follow_records;
 pub mod json;
 pub mod level;
 pub mod machine;
 mod member;
 pub mod names;
 pub mod network;
+mod other_clusters;
 mod promises;
 mod provenance;
 mod raft_log;
@@ -32,9 +31,10 @@ mod records;
 pub mod recovery;
 mod referrer;
 pub mod registry;
-mod reported;
 mod row_cache;
 pub mod rules;
+pub mod second_site;
+mod second_site_records;
 pub mod secrets;
 pub mod state_machine;
 mod state_store;
@@ -60,6 +60,7 @@ pub use cursor::{Cursor, Gap, Place, Stall};
 pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, SurplusRecord, SurplusRecords, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};
+pub use other_clusters::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 pub use promises::{Pin, Promises};
 pub use provenance::{ChangeNotes, CopyOrigin, OriginalChange, Provenance};
 pub use records::{
@@ -67,6 +68,5 @@ pub use records::{
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
 pub use registry::{Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
-pub use reported::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 pub use state_machine::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, SHORT_ROUND, Task, TaskRecord, Tasks};

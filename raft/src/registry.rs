@@ -7,10 +7,10 @@ mod documents;
 mod follows;
 mod garbage;
 mod listings;
+mod other_clusters;
 mod past;
 mod pulls;
 mod replicas;
-mod reports;
 mod sizes;
 mod verify;
 

@@ -19,25 +19,25 @@ use crate::command::{
     UndoStep,
 };
 use crate::cursor::Place;
-use crate::follow::{
-    CopiedChange, Era, FollowLag, FollowRecord, FollowRole, FollowScope, FollowerIdentity, FollowerRecord,
-    FollowersAction, HistoryMark, Lead, Mirrored, MissingTags, SavedRole, SourcePosition, Standing,
-};
-use crate::follow_records::FollowRecords;
 use crate::level::Levels;
 use crate::member::NodeRecord;
 use crate::network::{
     AnnounceReply, Announcement, BlobCounts, Identity, Introduction, JoinRequest, LogReport, MoveState, Pong,
     ProposeReply, ReadIndexReply,
 };
+use crate::other_clusters::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 use crate::provenance::{ChangeNotes, CopyOrigin, OriginalChange, Provenance};
 use crate::records::{
     BlobRecord, Change, Changed, DocumentVersion, FormerManifest, Holders, Lineage, LinkRecord, ManifestRecord,
     Parents, Referrer, Remains, RepositoryDeletion, RepositoryRecord, RepositorySize, RulesRecord, ShelvedBlob,
     SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
-use crate::reported::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 use crate::rules::{Quota, Retained, RuleSet, SpaceRules};
+use crate::second_site::{
+    CopiedChange, Era, FollowLag, FollowRecord, FollowRole, FollowScope, FollowerIdentity, FollowerRecord,
+    FollowersAction, HistoryMark, Lead, Mirrored, MissingTags, SavedRole, SourcePosition, Standing,
+};
+use crate::second_site_records::FollowRecords;
 use crate::secrets::{AccountOrigin, AccountSecret, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms};
 use crate::state_machine::long_rows::Head;
 use crate::state_store::AppliedRow;

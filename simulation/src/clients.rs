@@ -1,4 +1,4 @@
-//! Clients that push, delete and read a few tags at one node, as the handlers of `src/oci` would for them.
+//! Clients that push, delete and read a few tags at one node, as the handlers of `src/registry/oci` would for them.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The life of a node, reduced to what `src/lifecycle.rs` does with the Raft group.
+//! The life of a node, reduced to what `src/server/lifecycle.rs` does with the Raft group.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

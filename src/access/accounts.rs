@@ -17,7 +17,7 @@ use crate::documents::account::{Robot, User, account_secret};
 use crate::documents::in_force::InForce;
 use crate::documents::issuer::{BrowserLogin, Issuer, TOKEN_LIFETIME_MAX};
 use crate::documents::revocations::Revocations;
-use crate::secret::Secret;
+use crate::peers::secret::Secret;
 
 /// The kinds of documents that are read here.
 pub(super) const KINDS: [&str; 5] = ["access", "user", "robot", "issuer", "revocations"];

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_raft::RepositoryName;
-use flotilla_raft::follow::FollowScope;
+use flotilla_raft::second_site::FollowScope;
 
 use super::Access;
 use super::accounts::{Accounts, Identity, Reason};

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::documents::authorities;
 use crate::documents::issuer::{is_safe, same_url};
-use crate::outgoing;
+use crate::process::outgoing;
 
 /// The maximum size of an issuer's response, in bytes.
 const RESPONSE_MAX: usize = 256 << 10;

@@ -286,7 +286,7 @@ impl Unreachable {
     fn because(error: &anyhow::Error) -> Self {
         let cause = |error: &reqwest::Error| match error.status() {
             Some(status) => format!("status {status}"),
-            None => crate::outgoing::explain(&ConnectionFailure::of(error)),
+            None => crate::process::outgoing::explain(&ConnectionFailure::of(error)),
         };
         Self(error.chain().find_map(|error| error.downcast_ref()).map(cause))
     }

@@ -1,15 +1,17 @@
-//! Who sends a request, and what it may do.
+//! Who sends a request, what they may do, and how much of the node they may use ([`fairness`]). [`audit`] records what they did.
 //!
 //! Clients log in with a password, a personal token, a robot's token or the token of an issuer (Basic authentication), or
-//! with an access token ([`token`]) that they got for one of these. Browsers have sessions ([`passes`]).
+//! with an access token ([`token`]) that they got for one of these. Browsers have sessions ([`passes`]), which may come from single
+//! sign-on ([`sign_on`]).
 //!
-//! Accounts and access rules are documents, read from this node's own
-//! state, so logins work without a quorum. A change applies to the next request on every node, also for access tokens in
-//! use.
+//! A login **never** needs a quorum: accounts and access rules are documents, read from this node's own state. A change applies to the
+//! next request on every node, also for access tokens in use.
 
 mod accounts;
+pub(crate) mod audit;
 mod client;
 mod discovery;
+pub(crate) mod fairness;
 pub(crate) mod issuers;
 mod pass;
 mod passes;
@@ -37,13 +39,13 @@ use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use crate::config::{Auth, Config};
 pub(crate) use crate::documents::access::ADMINS;
 use crate::documents::access::Permission;
 use crate::documents::in_force::InForce;
 use crate::kubernetes::{Kubernetes, ServiceAccount};
-use crate::secret::{ClusterSecret, Secret};
-use crate::timestamp::expiry;
+use crate::peers::secret::{ClusterSecret, Secret};
+use crate::process::config::{Auth, Config};
+use crate::values::timestamp::expiry;
 pub(crate) use accounts::Reason;
 use accounts::{Accounts, Identity, KINDS};
 pub(crate) use client::{Client, Login};

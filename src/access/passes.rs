@@ -12,7 +12,7 @@ use super::accounts::{Accounts, Identity};
 use super::pass::Pass;
 use super::{Access, Client, Login, LoginError, token};
 use crate::documents::issuer::{Issuer, TOKEN_LIFETIME_MAX};
-use crate::secret::Purpose;
+use crate::peers::secret::Purpose;
 
 /// How long a session lasts.
 pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::accounts::Identity;
 use crate::documents::claims::TrustedClaims;
 use crate::documents::issuer::Issuer;
-use crate::timestamp::rfc3339;
+use crate::values::timestamp::rfc3339;
 
 /// The claims that name the client to which a token was given. Access tokens have the second (RFC 9068), or at Entra ID the third.
 const CLIENT_CLAIMS: [&str; 3] = ["azp", "client_id", "appid"];

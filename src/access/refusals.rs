@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-use crate::problems::{Problem, ProblemKind};
+use crate::process::problems::{Problem, ProblemKind};
 
 /// How long a refusal counts as a problem, unless the same login succeeds earlier.
 const REMEMBERED: Duration = Duration::from_secs(10 * 60);

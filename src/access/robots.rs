@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use super::accounts::Accounts;
 use super::{Access, Client, Login, LoginError, token};
 use crate::documents::account::user_name;
-use crate::timestamp::{duration, expiry};
+use crate::values::timestamp::{duration, expiry};
 
 /// How long before its expiry the log mentions a robot's token.
 const ANNOUNCED: Duration = Duration::from_secs(14 * DAY.as_secs());

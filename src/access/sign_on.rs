@@ -18,10 +18,10 @@ use sha2::{Digest as _, Sha256};
 use super::discovery::{self, OpenId};
 use super::person::{Arrival, Person, SignedToken};
 use super::{Access, Client, Login, LoginError};
-use crate::blocking::blocking;
 use crate::documents::claims::TrustedClaims;
 use crate::documents::issuer::{BrowserLogin, Issuer, is_safe};
-use crate::secret::Purpose;
+use crate::peers::secret::Purpose;
+use crate::process::blocking::blocking;
 use crate::values::text;
 
 /// How long a person may take at the issuer.

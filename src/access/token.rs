@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::OPERATOR;
 use crate::documents::access::Permission;
-use crate::secret::{Purpose, Secret, decode, encode};
+use crate::peers::secret::{Purpose, Secret, decode, encode};
 
 /// How long an access token is accepted, in milliseconds. Some clients never renew theirs.
 pub(super) const LIFETIME_MS: u64 = 60 * 60 * 1000;
@@ -214,7 +214,7 @@ pub(super) fn is_robot_token(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secret::generate;
+    use crate::peers::secret::generate;
 
     fn secret() -> Secret {
         Secret::parse(generate(&[]).expect("made")).expect("valid")

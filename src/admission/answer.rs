@@ -10,7 +10,7 @@ use kube::core::admission::AdmissionResponse;
 use serde_json::Value;
 
 use super::decide::{Decision, Effect, Finding, Image};
-use crate::escape;
+use crate::values::escape;
 
 /// Kubernetes recommends that warnings have at most this many characters, and only shows a few of them.
 const WARNING_CHARS: usize = 120;

@@ -10,12 +10,12 @@ use flotilla_storage::{Digest, StorageError};
 use serde_json::{Value, json};
 
 use super::decide::{Facts, Known};
-use super::hooks::{Grounds, Reply, Webhook, answer};
+use super::webhooks::{Grounds, Reply, Webhook, answer};
 use crate::documents::demand::{APPROVAL, Demand, statement_type};
 use crate::documents::images::ImageRules;
 use crate::documents::parse_all;
 use crate::documents::policy::Policy;
-use crate::signatures::{Proof, Statement};
+use crate::trust::signatures::{Proof, Statement};
 use crate::values::{duration, syntax, text};
 
 /// The files of a test case.

@@ -18,7 +18,7 @@ use crate::documents::demand::{APPROVAL, Demand};
 use crate::documents::image_reference::{ImageReference, InvalidReference};
 use crate::documents::images::ImageRules;
 use crate::documents::policy::{CompiledRule, CompiledVerb, Mode, Otherwise, Pin, Policy, Templates};
-use crate::signatures::{Cause, Proof, Shortfall};
+use crate::trust::signatures::{Cause, Proof, Shortfall};
 pub(super) use matching::{Approvals, applies, exceptions_for};
 use matching::{deniable_tag, objectionable, required_tag};
 

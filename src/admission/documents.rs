@@ -14,7 +14,7 @@ use crate::documents::policy::{Mode, Policy};
 use crate::documents::settings::Settings;
 use crate::documents::signer::Signer;
 use crate::documents::{Document, InvalidDocument};
-use crate::signatures::VerifiedStatements;
+use crate::trust::signatures::VerifiedStatements;
 
 /// The settings, policies, blocks and signers, which are compiled again when they change. Cheap to clone.
 #[derive(Clone)]

@@ -11,18 +11,18 @@ use utoipa::ToSchema;
 use super::Admission;
 pub(crate) use super::decide::Effect;
 use super::decide::{Approvals, Known, Reason, SEE_EXPLAIN, Subject, applies, decide_pod, exceptions_for, known};
-use super::hooks::Grounds;
 use super::lookups::Lookups;
 use super::state::AsOf;
+use super::webhooks::Grounds;
 use crate::documents::demand::{APPROVAL, Demand};
 use crate::documents::identity::signer_for;
 use crate::documents::image_reference::without_scheme;
 use crate::documents::policy::{CompiledVerb, Mode, Policy};
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::signatures::search::Attached;
-use crate::signatures::{Statement, Unusable};
-use crate::timestamp::rfc3339;
+use crate::trust::signatures::search::Attached;
+use crate::trust::signatures::{Statement, Unusable};
 use crate::values::name;
+use crate::values::timestamp::rfc3339;
 
 /// How long a request waits for a quorum. The webhooks wait as long if the API server has a timeout of five seconds.
 const PATIENCE: Duration = Duration::from_secs(1);

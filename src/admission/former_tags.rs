@@ -10,7 +10,7 @@ use quick_cache::sync::Cache;
 
 use crate::documents::block::{Block, Blocks};
 use crate::documents::former_tag::FormerTag;
-use crate::image::{ImageGraph, former_tags};
+use crate::registry::image::{ImageGraph, former_tags};
 
 /// For how many repositories the tags are remembered.
 const REPOSITORIES_MAX: usize = 10_000;

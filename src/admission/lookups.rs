@@ -17,13 +17,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Admission;
 use super::documents::Documents;
+use crate::cache::{Fetcher, LookedUp};
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::http::memory::Share;
-use crate::oci::Oci;
-use crate::oci::extract::Reference;
-use crate::signatures::search::Files;
-use crate::upstream::{Fetcher, LookedUp};
+use crate::registry::oci::Oci;
+use crate::registry::oci::extract::Reference;
+use crate::trust::signatures::search::Files;
 
 /// How many images are looked up at a time.
 const LOOKED_UP_AT_ONCE: usize = 64;

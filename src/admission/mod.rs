@@ -1,7 +1,10 @@
 //! Admission control for Kubernetes: decides which images may run, when the API server asks.
 //!
-//! [`hooks`] handles a call: it reads the [`review`], [`decide`]s by the [`documents`] in force and the [`state`], and
-//! writes the [`answer`]. [`cases`] does the same with files instead of a cluster.
+//! [`serve`] and [`webhooks`] handle a call: they read the [`review`], [`decide`] by the [`documents`] in force and the [`state`],
+//! and write the [`answer`]. [`cases`] does the same with files instead of a cluster. [`workloads`] applies the same decisions to
+//! what runs already.
+//!
+//! It **never** stops a pod that runs.
 
 mod answer;
 pub(crate) mod cases;
@@ -10,7 +13,6 @@ mod decide;
 mod documents;
 pub(crate) mod explain;
 mod former_tags;
-mod hooks;
 mod lookups;
 pub(crate) mod metrics;
 pub(crate) mod preview;
@@ -20,6 +22,8 @@ mod review;
 pub(crate) mod serve;
 mod standing;
 mod state;
+mod webhooks;
+pub(crate) mod workloads;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,13 +32,13 @@ use std::time::{Duration, Instant};
 use flotilla_raft::{Consensus, Tasks, WholeState as _};
 use parking_lot::Mutex;
 
-use crate::blocking::blocking;
-use crate::config::Config;
+use crate::cache::Fetcher;
 use crate::documents::in_force::InForce;
 use crate::http::memory::Budget;
 use crate::http::readiness::Readiness;
-use crate::oci::Oci;
-use crate::upstream::Fetcher;
+use crate::process::blocking::blocking;
+use crate::process::config::Config;
+use crate::registry::oci::Oci;
 
 /// The maximum size of all request bodies in memory together, in bytes.
 const BODIES_MAX: usize = 64 << 20;

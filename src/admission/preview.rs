@@ -17,7 +17,7 @@ use crate::documents::Document;
 use crate::documents::images::ImageRules;
 use crate::documents::policy::{Mode, Policy};
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::timestamp;
+use crate::values::timestamp;
 
 /// How long all decisions together wait for signatures, and for the tags of upstreams.
 const PATIENCE: Duration = Duration::from_secs(8);

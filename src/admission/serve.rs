@@ -10,17 +10,17 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::Admission;
-use super::hooks::{Reply, Webhook, WebhookAnswer, answer, undecided};
 use super::lookups::Lookups;
 use super::metrics::{DENIED, Denial, FAILED};
 use super::review::{Head, Review};
 use super::standing::UNREADABLE;
-use crate::blocking::blocking;
+use super::webhooks::{Reply, Webhook, WebhookAnswer, answer, undecided};
 use crate::documents::images::ImageRules;
 use crate::http::body::read_body;
 use crate::http::memory::Share;
 use crate::http::request::query;
-use crate::timestamp::rfc3339;
+use crate::process::blocking::blocking;
+use crate::values::timestamp::rfc3339;
 
 /// The maximum size of a review, in bytes. It contains an object of up to the API server's own limit, and its previous
 /// version.

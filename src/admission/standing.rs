@@ -8,10 +8,10 @@ use tokio::time::timeout;
 
 use super::Admission;
 use super::documents::{Compiled, NoDocuments};
-use super::hooks::Grounds;
 use super::lookups::Lookups;
 use super::state::AsOf;
-use crate::config::WithoutQuorum;
+use super::webhooks::Grounds;
+use crate::process::config::WithoutQuorum;
 
 /// Read barriers that fail within this time of each other count as one period of stale data. Probes cause one every ten
 /// seconds.

@@ -14,9 +14,9 @@ use crate::documents::block::Block;
 use crate::documents::demand::{Demand, is_of_type};
 use crate::documents::images::ImageRules;
 use crate::documents::signer::Signer;
-use crate::image::ImageGraph;
-use crate::signatures::search::{Attached, SignatureSearch};
-use crate::signatures::{Cause, Proof, Shortfall, Unusable};
+use crate::registry::image::ImageGraph;
+use crate::trust::signatures::search::{Attached, SignatureSearch};
+use crate::trust::signatures::{Cause, Proof, Shortfall, Unusable};
 
 /// How many changes during a decision are examined. With more, it is made again.
 const CHANGES_MAX: usize = 1000;

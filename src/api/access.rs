@@ -13,7 +13,7 @@ use crate::http::guard::Guard;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::timestamp::{expiry, now};
+use crate::values::timestamp::{expiry, now};
 
 /// Whether an account may do something, and why.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

@@ -23,8 +23,8 @@ use crate::http::freshness::Freshness;
 use crate::http::request::{client, connection};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::timestamp::rfc3339;
 use crate::values::password;
+use crate::values::timestamp::rfc3339;
 
 /// The maximum size of a request, in bytes.
 const BODY_MAX: u64 = 16 << 10;

@@ -6,11 +6,11 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::audit::{Action, AuditFilter, AuditRecord, FOUND_MAX, SearchError, newest};
+use crate::access::audit::{Action, AuditFilter, AuditRecord, FOUND_MAX, SearchError, newest};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{query, query_all};
 use crate::node::Node;
-use crate::timestamp::{now, rfc3339};
+use crate::values::timestamp::{now, rfc3339};
 use crate::values::{duration, patterns};
 
 /// Records of all nodes.

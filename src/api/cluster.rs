@@ -11,13 +11,13 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::repositories::{Sort, first_by};
 use super::status::{ClusterStatus, Verdict};
-use crate::cluster::recovery::is_recovery_requested;
-use crate::health::{self, Health};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
 use crate::node::Node;
-use crate::node_id::node_id_text;
-use crate::timestamp::rfc3339;
+use crate::node::cluster::recovery::is_recovery_requested;
+use crate::node::health::{self, Health};
+use crate::peers::node_id::node_id_text;
+use crate::values::timestamp::rfc3339;
 
 /// The most growing repositories in the state of the cluster.
 const GROWING_MAX: usize = 3;

@@ -10,14 +10,14 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use super::documents::refused;
 use super::secret_files::list_secret_files;
 use crate::documents::access::Permission;
-use crate::follow::saved::SiteRoles;
-use crate::follow::{FollowStatus, OnlyHere, ResumeOptions};
 use crate::http::body::read_body;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::reporters::followers::FollowerStatus;
+use crate::registry::other_clusters::followers::FollowerStatus;
+use crate::second_site::saved::SiteRoles;
+use crate::second_site::{FollowStatus, OnlyHere, ResumeOptions};
 
 /// The maximum size of the roles of a backup, in bytes.
 const ROLES_MAX: u64 = 1 << 20;

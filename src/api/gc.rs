@@ -11,10 +11,10 @@ use utoipa_actix_web::service_config::ServiceConfig;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
-use crate::http::view::View;
 use crate::node::Node;
-use crate::timestamp::rfc3339;
-use crate::upkeep::CollectError;
+use crate::registry::maintenance::CollectError;
+use crate::registry::view::View;
+use crate::values::timestamp::rfc3339;
 
 /// The maximum number of entries in a plan.
 const PLAN_MAX: usize = 1000;

@@ -10,7 +10,7 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::{change, unknown};
 use crate::documents::hook::Hook;
-use crate::hooks::HookStatus;
+use crate::events::hooks::HookStatus;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;

@@ -12,9 +12,9 @@ use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{header, query};
 use crate::http::revision::at_revision;
-use crate::http::view::{Repository, View};
-use crate::image::{ImageName, Pointer};
 use crate::node::Node;
+use crate::registry::image::{ImageName, Pointer};
+use crate::registry::view::{Repository, View};
 use crate::values::name::{self, looks_like_host};
 use crate::values::text::bare;
 

@@ -18,12 +18,12 @@ use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query;
 use crate::http::revision::answer;
-use crate::http::view::{Grant, Handout, Item, Purpose, Repository, View};
 use crate::node::Node;
-use crate::oci::extract::encoded;
-use crate::oci::{content, past};
-use crate::timestamp::rfc3339;
+use crate::registry::oci::extract::encoded;
+use crate::registry::oci::{content, past};
+use crate::registry::view::{Grant, Handout, Item, Purpose, Repository, View};
 use crate::values::patterns;
+use crate::values::timestamp::rfc3339;
 
 /// The maximum number of tags and manifests on a page.
 const ROWS_MAX: usize = 1000;

@@ -15,9 +15,9 @@ use crate::http::error::{Code, HttpError};
 use crate::http::record::HandlerNotes;
 use crate::http::request::query;
 use crate::http::revision::{answer, at_revision};
-use crate::http::view::{Repository, View};
-use crate::inspection::{AttachmentRole, Inspection, PATIENCE, Wanted, WantedRows};
 use crate::node::Node;
+use crate::registry::view::{Repository, View};
+use crate::trust::inspection::{AttachmentRole, Inspection, PATIENCE, Wanted, WantedRows};
 
 /// The most findings and packages in a response.
 const ROWS_MAX: usize = 10_000;

@@ -61,7 +61,7 @@ fn page(node: &Node) -> String {
     counter("raft_snapshots_built", "Snapshots built by this node", built);
     counter("raft_snapshots_sent", "Snapshots sent to followers", sent);
     counter("raft_snapshots_installed", "Snapshots installed from a leader", installed);
-    counter("panics", "Panics of this process, each of which is a bug", crate::log::panics());
+    counter("panics", "Panics of this process, each of which is a bug", crate::process::log::panics());
     let latencies = consensus.latencies();
     for (name, help, latency) in [
         ("raft_log_sync_duration", "Time to sync the log to the disk", &latencies.log_sync),

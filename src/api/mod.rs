@@ -1,5 +1,7 @@
-//! The API that Flotilla adds to the OCI Distribution API, under `/api/v1`: tag history, transactions, the stream of
-//! changes, documents, access, garbage collection, scrubs and the cluster. Also the probes and metrics.
+//! The API that Flotilla adds to the OCI Distribution API, under `/api/v1`, with one file or folder for each resource. Also the
+//! probes and metrics. The command line and the OpenAPI description use the same types for requests and responses.
+//!
+//! A handler **never** reads a repository except through the client's [view](crate::registry::view).
 
 pub(crate) mod access;
 pub(crate) mod account;
@@ -10,17 +12,17 @@ pub(crate) mod cluster;
 pub(crate) mod documents;
 pub(crate) mod ended;
 pub(crate) mod follows;
-pub(crate) mod former;
 pub(crate) mod gc;
 pub(crate) mod hooks;
 pub(crate) mod image_names;
 pub(crate) mod images;
 pub(crate) mod inspection;
+pub(crate) mod last_hour;
+pub(crate) mod legacy;
 pub(crate) mod metrics;
 pub(crate) mod nodes;
 mod probes;
 pub(crate) mod promotions;
-pub(crate) mod report;
 mod reporters;
 pub(crate) mod repositories;
 pub(crate) mod retention;
@@ -66,7 +68,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
     routes.service(blocks::plan_block);
     routes.service(blocks::former_tags::blocked_tags);
     running::configure(routes);
-    former::configure(routes);
+    legacy::configure(routes);
     routes.service(audit::search_audit);
     routes.service(tags::tag_history).service(tags::roll_back_tag).service(transaction::transact).service(watch::watch);
     routes.service(images::list_images).service(image_names::resolve_image);

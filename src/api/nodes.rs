@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::query;
 use crate::node::Node;
-use crate::node_id::node_id_text;
+use crate::peers::node_id::node_id_text;
 
 /// How long it may take to notice that one node is unreachable and another one is reachable, and how often to check.
 const SEEN_WITHIN: Duration = Duration::from_secs(5);

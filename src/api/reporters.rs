@@ -14,8 +14,8 @@ use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::reporters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn};
-use crate::reporters::{Reporter, ReportingClusters};
+use crate::registry::other_clusters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn};
+use crate::registry::other_clusters::{Reporter, ReportingClusters};
 
 /// The maximum size of a report, in bytes.
 const BODY_MAX: u64 = 16 << 20;

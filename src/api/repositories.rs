@@ -21,9 +21,9 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
-use crate::http::view::{Repository, View};
 use crate::node::Node;
-use crate::timestamp::rfc3339;
+use crate::registry::view::{Repository, View};
+use crate::values::timestamp::rfc3339;
 
 /// The maximum number of repositories in a list.
 const LIST_MAX: usize = 1000;

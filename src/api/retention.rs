@@ -9,16 +9,16 @@ use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::{documents_or_none, refused, retention_with};
+use crate::access::fairness;
 use crate::documents::delegation::is_retention;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::request::query_all;
 use crate::http::revision::at_revision;
-use crate::inspection::OldScans;
 use crate::node::Node;
-use crate::shares;
-use crate::timestamp::rfc3339;
-use crate::upkeep::Expired;
+use crate::registry::maintenance::Expired;
+use crate::trust::inspection::OldScans;
+use crate::values::timestamp::rfc3339;
 
 /// The maximum number of tags in a plan.
 const PLAN_MAX: usize = 1000;
@@ -96,7 +96,7 @@ async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
     let scans = node.inspector.old_scans(None).await?;
-    let _turn = shares::turn().await?;
+    let _turn = fairness::turn().await?;
     let expired = node.upkeep.expired_tags(PLAN_MAX).await?;
     Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.upkeep.reporters().silent().await?)))
 }
@@ -124,7 +124,7 @@ async fn preview_retention(
     let revision = node.consensus.applied_index();
     let rules = Arc::new(rules);
     let scans = node.inspector.old_scans(Some(rules.clone())).await?;
-    let _turn = shares::turn().await?;
+    let _turn = fairness::turn().await?;
     let expired = node.upkeep.expired_if(rules, PLAN_MAX, true).await?;
     Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.upkeep.reporters().silent().await?)))
 }

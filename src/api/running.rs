@@ -11,15 +11,15 @@ use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::{documents_in, refused};
+use crate::admission::workloads::{Exposure, RunningImages, StoppedImage};
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::http::request::{query, query_all};
 use crate::http::revision::at_revision;
-use crate::http::view::View;
 use crate::node::Node;
-use crate::reports::Question;
-use crate::running::{Exposure, RunningImages, StoppedImage};
+use crate::registry::view::View;
+use crate::trust::scans::Question;
 use crate::values::registry_host::registry_of;
 
 /// The maximum size of a request to fetch an image, in bytes.

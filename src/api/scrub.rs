@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use crate::node::Node;
-use crate::upkeep::NodeScrub;
+use crate::registry::maintenance::NodeScrub;
 
 /// The scrubs of all nodes.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

@@ -6,8 +6,8 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_raft::follow::{FollowRole, FollowerIdentity, SourcePosition};
 use flotilla_raft::json::Object;
+use flotilla_raft::second_site::{FollowRole, FollowerIdentity, SourcePosition};
 use flotilla_raft::{DocumentName, RepositoryName, level};
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
@@ -16,24 +16,24 @@ use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::blocks::tags_that_have_left;
 use super::documents::{refused, unavailable};
-use crate::contacts::{FollowerContact, SILENT_AFTER};
 use crate::documents::access::Permission;
 use crate::documents::account_changes;
 use crate::documents::block::Block;
 use crate::documents::follow::scope;
-use crate::follow::offer::{Offer, follows};
-use crate::follow::offered_documents::content_digest;
-use crate::follow::protocol::{
-    FollowerQuery, FormerAnswers, FormerItems, NOBODY_LEADS, SiteInfo, SiteTerms, SourceChanges, SourceDocuments,
-    SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX,
-};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{client, query, query_all};
-use crate::http::view::{Handout, Item, Purpose, View};
 use crate::node::Node;
-use crate::oci::{content, past};
-use crate::reporters::followers::{FollowerReport, Followers};
+use crate::registry::oci::{content, past};
+use crate::registry::other_clusters::contacts::{FollowerContact, SILENT_AFTER};
+use crate::registry::other_clusters::followers::{FollowerReport, Followers};
+use crate::registry::view::{Handout, Item, Purpose, View};
+use crate::second_site::offer::{Offer, follows};
+use crate::second_site::offered_documents::content_digest;
+use crate::second_site::protocol::{
+    FollowerQuery, FormerAnswers, FormerItems, NOBODY_LEADS, SiteInfo, SiteTerms, SourceChanges, SourceDocuments,
+    SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX,
+};
 
 /// The maximum size of a report, and of a question about former images, in bytes.
 const REPORT_MAX: u64 = 32 << 20;

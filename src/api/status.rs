@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::repositories::SizedRepository;
-use crate::follow::FollowStatus;
-use crate::health::members::{NodeStatus, Role, voters_to_spare};
-use crate::health::tasks::TaskStatus;
-use crate::problems::{Problem, ProblemKind};
-use crate::timestamp::duration;
+use crate::node::health::members::{NodeStatus, Role, voters_to_spare};
+use crate::node::health::tasks::TaskStatus;
+use crate::process::problems::{Problem, ProblemKind};
+use crate::second_site::FollowStatus;
+use crate::values::timestamp::duration;
 
 /// The state of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -248,8 +248,8 @@ fn moving(nodes: &[NodeStatus]) -> Option<Moving> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::members::Blobs;
-    use crate::health::of_members::{MAX_LAG_ENTRIES, of_members};
+    use crate::node::health::members::Blobs;
+    use crate::node::health::of_members::{MAX_LAG_ENTRIES, of_members};
 
     const DEGRADED: &str = "Degraded: the cluster survives the loss of 1 node.";
 

@@ -14,11 +14,11 @@ use crate::http::freshness::Freshness;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
-use crate::http::view::Repository;
 use crate::node::Node;
-use crate::oci::condition;
-use crate::oci::rollback::{self, MovedTag};
-use crate::timestamp::rfc3339;
+use crate::registry::oci::condition;
+use crate::registry::oci::rollback::{self, MovedTag};
+use crate::registry::view::Repository;
+use crate::values::timestamp::rfc3339;
 
 /// The maximum number of versions in a page.
 const PAGE_MAX: usize = 1000;

@@ -16,7 +16,7 @@ use crate::http::guard::Guard;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{connection, query_all};
 use crate::node::Node;
-use crate::timestamp::rfc3339;
+use crate::values::timestamp::rfc3339;
 
 /// How long clients should use a token, in seconds. Nodes accept it for longer, because some clients are late.
 const EXPIRES_IN: u64 = 300;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::propose;
+use crate::cache::RESTORING_ACTOR;
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError};
@@ -19,9 +20,8 @@ use crate::http::record::HandlerNotes;
 use crate::http::request::client;
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::oci::condition;
-use crate::oci::restore::Restore;
-use crate::upstream::RESTORING_ACTOR;
+use crate::registry::oci::condition;
+use crate::registry::oci::restore::Restore;
 
 /// The maximum number of changes in a transaction, which is stored in one log entry.
 const CHANGES_MAX: usize = 1000;

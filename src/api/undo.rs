@@ -16,12 +16,12 @@ use crate::http::freshness::Freshness;
 use crate::http::record::HandlerNotes;
 use crate::http::request::query;
 use crate::http::revision::at_revision;
-use crate::http::view::{Repository, View};
 use crate::node::Node;
-use crate::timestamp::{now, rfc3339};
-use crate::undo::{self, Incident, UndoReport};
-use crate::upkeep::{EVICTION_ACTOR, RETENTION_ACTOR};
+use crate::registry::maintenance::{EVICTION_ACTOR, RETENTION_ACTOR};
+use crate::registry::undo::{self, Incident, UndoReport};
+use crate::registry::view::{Repository, View};
 use crate::values::text::bare;
+use crate::values::timestamp::{now, rfc3339};
 use crate::values::{duration, patterns};
 
 /// The maximum size of a request body, in bytes.

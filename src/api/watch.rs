@@ -12,19 +12,19 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 use utoipa::ToSchema;
 
-use crate::feed::BATCH_MAX;
-use crate::feed::event::{Event, Message, MessageContent};
-use crate::feed::subscribers::{RepositoryFilter, Subscription};
+use crate::access::fairness::Claimant;
+use crate::access::fairness::watchers::WatcherPlace;
+use crate::events::watch::BATCH_MAX;
+use crate::events::watch::event::{Event, Message, MessageContent};
+use crate::events::watch::subscribers::{RepositoryFilter, Subscription};
 use crate::http::FLOTILLA_REVISION;
 use crate::http::decimal;
 use crate::http::error::{Code, HttpError, blocking_in_turn};
 use crate::http::guard::PAGE_CHALLENGE;
 use crate::http::request::{header, query};
-use crate::http::view::View;
 use crate::node::Node;
-use crate::oci::past;
-use crate::shares::Claimant;
-use crate::shares::watchers::WatcherPlace;
+use crate::registry::oci::past;
+use crate::registry::view::View;
 
 /// If there are no events for this time, a comment line is sent, so that the connection is not considered dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);

@@ -17,8 +17,8 @@ use super::Blobs;
 use super::fanout::Fanout;
 use super::pieces::{BodyError, Pieces};
 use super::writer::StagingWriter;
-use crate::blocking::blocking;
-use crate::peer_client::Seal;
+use crate::peers::client::Seal;
+use crate::process::blocking::blocking;
 
 /// Repair only waits for copies and blobs of at least this many bytes. Smaller ones cost little if they arrive twice, and
 /// under load there is always one on its way.

@@ -16,8 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use uuid::Uuid;
 
 use super::Blobs;
-use crate::peer_client::Seal;
-use crate::request_id;
+use crate::peers::client::Seal;
+use crate::process::request_id;
 
 /// How many pieces may wait for one chain. All chains and the local writer share their bytes.
 const QUEUED_PIECES: usize = 4;

@@ -10,7 +10,7 @@ use flotilla_storage::{BlobFile, BlobStore, Digest, SUMMED_BYTES, StorageError};
 use futures::{Stream, TryStreamExt, stream};
 
 use super::pieces::{Buffer, PIECE_MAX, Transfer};
-use crate::blocking::blocking;
+use crate::process::blocking::blocking;
 
 /// The most bytes that are read from the page cache at once: few enough to stay in a core's cache, together with their
 /// encrypted copy.

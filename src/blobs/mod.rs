@@ -1,13 +1,13 @@
 //! The bytes of blobs. They are stored here and copied to enough nodes before their name is committed, and can be read
 //! from any node that has them.
 //!
-//! **Never** decides which blobs exist: the log does. Clients cannot see a file without a name. If the file of a name
+//! It **never** decides which blobs exist: the log does. Clients cannot see a file without a name. If the file of a name
 //! is on another node, it is served from there.
 //!
-//! A push: `oci::uploads` → `uploads` → `writer` (this disk) and `fanout` → *network* → `peer_api` → `copies`
-//! (other disks) → `uploads::finish` → [`Replication::commit`].
+//! A push: `registry/uploads/` → `writer` (this disk) and `fanout` → *network* → `server/peer_api/` → `copies`
+//! (other disks) → `registry/uploads/finish.rs` → [`Replication::commit`].
 //!
-//! A pull: `oci::blobs` → `read` → `file` or `peer_client`.
+//! A pull: `registry/oci/blobs.rs` → `read` → `file` or `peers/client.rs`.
 
 mod copies;
 mod fanout;
@@ -33,9 +33,9 @@ use futures::stream::BoxStream;
 use parking_lot::RwLock;
 use tokio::sync::broadcast;
 
-use crate::blocking::blocking;
-use crate::config::Config;
-use crate::peer_client::PeerClient;
+use crate::peers::client::PeerClient;
+use crate::process::blocking::blocking;
+use crate::process::config::Config;
 use copies::UploadCopies;
 use read_repair::Claims;
 use tally::Tally;

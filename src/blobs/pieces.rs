@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 
-use crate::pace::Pace;
+use crate::access::fairness::pace::Pace;
 
 /// The largest piece in bytes, used while there are few transfers. About half of a core's cache, so that a piece is
 /// hashed, written and sent while it is still cached.

@@ -8,7 +8,7 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::Blobs;
-use crate::blocking::blocking;
+use crate::process::blocking::blocking;
 
 /// How many blobs one log entry removes, and the most entries for one request.
 const ONE_ENTRY: usize = 100;

@@ -16,8 +16,8 @@ use super::read_repair::ReadRepair;
 use super::tally::Presence;
 use super::verified::verified;
 use super::{BlobError, BlobStream, Blobs, placement};
-use crate::blocking::blocking;
-use crate::peer_client::STALL_TIMEOUT;
+use crate::peers::client::STALL_TIMEOUT;
+use crate::process::blocking::blocking;
 
 impl Blobs {
     /// Streams `range` of a blob of `size` bytes. An error after the first byte means that no node could continue, or

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use super::Blobs;
 use super::writer::StagingWriter;
-use crate::blocking::blocking;
-use crate::request_id;
+use crate::process::blocking::blocking;
+use crate::process::request_id;
 
 /// How many copies are fetched at a time, for repair and for clients together.
 const CLAIMS_MAX: usize = 8;

@@ -14,9 +14,9 @@ use super::copies::CopyError;
 use super::file::local_file;
 use super::placement;
 use super::{BlobError, Blobs};
-use crate::blocking::blocking;
-use crate::peer_client::PeerError;
-use crate::request_id;
+use crate::peers::client::PeerError;
+use crate::process::blocking::blocking;
+use crate::process::request_id;
 
 /// How long to keep trying to make copies while a majority is reachable.
 const PATIENCE: Duration = Duration::from_secs(10);

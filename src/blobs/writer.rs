@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
 
-use crate::blocking::blocking;
+use crate::process::blocking::blocking;
 
 /// How many bytes of one file may wait for the disk before the sender has to wait.
 const QUEUED_MAX: usize = 2 * 1024 * 1024;

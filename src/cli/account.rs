@@ -26,7 +26,7 @@ use crate::api::account::{AccountChanged, PasswordChange, Profile, Revocation};
 use crate::api::documents::DocumentChanges;
 use crate::documents::account::{Robot, RobotToken, TOKENS_MAX, User, is_name};
 use crate::documents::source::keeping_source;
-use crate::timestamp::{now, rfc3339};
+use crate::values::timestamp::{now, rfc3339};
 use crate::values::{password, text};
 
 /// Manage users, their passwords, groups and tokens

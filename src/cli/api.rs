@@ -24,10 +24,10 @@ use super::output::{complain, say_answer};
 use super::password::UserOption;
 use crate::access::token::operator_proof;
 use crate::http::guard::{FLOTILLA_CLUSTER, FLOTILLA_NOT_READY};
-use crate::outgoing;
-use crate::secret;
-use crate::timestamp::now;
+use crate::peers::secret;
+use crate::process::outgoing;
 use crate::values::pem::{self, Pem};
+use crate::values::timestamp::now;
 use crate::values::{path, url};
 use failure::UnusableSecret;
 

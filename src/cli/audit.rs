@@ -10,10 +10,10 @@ use super::api::{self, Query};
 use super::image_names::{self, Digestible};
 use super::input;
 use super::output::{self, complain};
+use crate::access::audit::Action;
 use crate::api::audit::AuditRecords;
-use crate::audit::Action;
 use crate::documents::access::ANONYMOUS;
-use crate::escape;
+use crate::values::escape;
 use crate::values::name;
 
 /// Search the audit logs of all nodes, and print the newest 1,000 matching requests.

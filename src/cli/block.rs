@@ -14,16 +14,16 @@ use super::confirm;
 use super::documents::{tell_changes, texts};
 use super::image_names;
 use super::output::{Format, complain, counted, say};
+use crate::access::audit::AuditRecord;
 use crate::api::audit::AuditRecords;
 use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
 use crate::api::documents::DocumentChanges;
-use crate::audit::AuditRecord;
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
 use crate::documents::image_reference::{lone_digest, without_scheme};
-use crate::image::Platform;
-use crate::timestamp::{now, rfc3339};
+use crate::registry::image::Platform;
 use crate::values::duration;
 use crate::values::text::bare;
+use crate::values::timestamp::{now, rfc3339};
 
 /// How many digests one search of the audit log names. Proxies accept URLs of 8 KiB.
 const SEARCHED_TOGETHER: usize = 90;

@@ -14,11 +14,11 @@ use serde_json::{Map, json};
 
 use super::input;
 use super::output::{Format, complain, say_document};
-use crate::config::{Config, Flags, Loaded, TlsFiles};
 use crate::documents;
 use crate::http::certificate::{CertificateSource, PortCertificate};
-use crate::secret::ClusterSecret;
-use crate::timestamp::{expiry, now};
+use crate::peers::secret::ClusterSecret;
+use crate::process::config::{Config, Flags, Loaded, TlsFiles};
+use crate::values::timestamp::{expiry, now};
 
 /// Check a configuration and print it as TOML, with the source of each value.
 ///

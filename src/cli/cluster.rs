@@ -14,8 +14,8 @@ use super::output::say;
 use super::status::Status;
 use crate::api::cluster::ConfirmedMove;
 use crate::api::status::{ClusterStatus, Verdict};
-use crate::cluster::recovery::StartRequest;
 use crate::kubernetes::Installation;
+use crate::node::cluster::recovery::StartRequest;
 
 /// How long a pod may take to start or end, and how often to check.
 const CHANGE_MAX: Duration = Duration::from_secs(300);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use super::output::say;
-use crate::cluster::recovery::StartRequest;
+use crate::node::cluster::recovery::StartRequest;
 
 /// A change of a node's own data.
 #[derive(Debug, clap::Args)]

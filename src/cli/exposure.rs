@@ -6,9 +6,9 @@ use super::api::{self, Query};
 use super::image_names::accepted;
 use super::inspect::age;
 use super::output::table;
-use crate::image::ShortDigest;
-use crate::reports::Question;
-use crate::running::{ExposedImage, Exposure};
+use crate::admission::workloads::{ExposedImage, Exposure};
+use crate::registry::image::ShortDigest;
+use crate::trust::scans::Question;
 
 /// How many of the images without a report are named. The JSON output has all.
 const UNKNOWN_MAX: usize = 20;

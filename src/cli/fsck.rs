@@ -13,9 +13,10 @@ use serde_json::json;
 use super::api;
 use super::output::{Format, complain, counted, say};
 use super::progress::{Amount, ProgressBar};
-use crate::cluster::recovery::{each_file, incomplete_images};
-use crate::upkeep::{Verification, take_back};
-use crate::{lifecycle, node_id};
+use crate::node::cluster::recovery::{each_file, incomplete_images};
+use crate::peers::node_id;
+use crate::registry::maintenance::{Verification, take_back};
+use crate::server::lifecycle;
 
 /// Verify the log, the state and all blobs of a stopped node.
 ///

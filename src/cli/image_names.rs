@@ -7,7 +7,7 @@ use super::api::{self, Node};
 use super::input;
 use crate::api::image_names::ResolvedImage;
 use crate::documents::image_reference::without_scheme;
-use crate::image::{ImageName, Pointer};
+use crate::registry::image::{ImageName, Pointer};
 use crate::values::text::bare;
 
 /// Parses the name of an image in an option.

@@ -8,10 +8,10 @@ use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 
 use super::output::complain;
-use crate::config::{Flags, Loaded};
 use crate::documents::image_reference::without_scheme;
-use crate::timestamp::{now, rfc3339};
+use crate::process::config::{Flags, Loaded};
 use crate::values;
+use crate::values::timestamp::{now, rfc3339};
 
 /// Exit status for invalid arguments or configuration, as in clap.
 pub(super) const EXIT_USAGE: u8 = 2;

@@ -8,9 +8,9 @@ use reqwest::{Method, RequestBuilder};
 use super::api::{self, Query};
 use super::image_names::{self, accepted};
 use super::output::{complain, counted, table};
-use crate::image::{ImageName, ShortDigest};
-use crate::inspection::{Fact, Inspection};
-use crate::timestamp::ago;
+use crate::registry::image::{ImageName, ShortDigest};
+use crate::trust::inspection::{Fact, Inspection};
+use crate::values::timestamp::ago;
 
 /// Print who signed an image, how it was built, what its scans found, and where it runs.
 ///

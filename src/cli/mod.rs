@@ -1,4 +1,6 @@
-//! The command line, with one file for each subcommand.
+//! The command line, with one file or folder for each subcommand.
+//!
+//! It **never** decides for the cluster: apart from `serve`, `dev` and the commands for a stopped node, it is a client of the API.
 //!
 //! Exit status: 0 for success, 1 for failure, 2 for invalid arguments or configuration, 4 for no answer.
 //! `cluster status`, `drill` and `export` have their own meanings, described in their help texts.
@@ -7,8 +9,8 @@ mod access;
 mod account;
 mod api;
 mod apply;
-mod archive;
 mod audit;
+mod backup;
 mod block;
 mod check_config;
 mod cluster;
@@ -21,7 +23,6 @@ mod documents;
 mod drill;
 mod exposure;
 mod follow;
-mod former;
 mod fsck;
 mod gc;
 mod habits;
@@ -32,6 +33,7 @@ mod input;
 mod inspect;
 #[cfg(test)]
 mod json_tests;
+mod legacy;
 mod login;
 mod node;
 mod node_setup;
@@ -104,9 +106,9 @@ enum Command {
     /// Print the state of the cluster (short for `cluster status`)
     Status(status::Status),
     Drill(drill::Drill),
-    Export(archive::Export),
+    Export(backup::Export),
     Fsck(fsck::Fsck),
-    Import(archive::Import),
+    Import(backup::Import),
     #[command(subcommand)]
     Gc(gc::Gc),
     #[command(subcommand)]
@@ -124,7 +126,7 @@ enum Command {
     #[command(subcommand)]
     Hook(hook::HookCommand),
     #[command(subcommand, hide = true)]
-    Settings(former::Settings),
+    Settings(legacy::Settings),
     #[command(subcommand)]
     User(account::UserCommand),
     #[command(subcommand)]
@@ -231,7 +233,10 @@ fn wants_json(arguments: &ArgMatches) -> bool {
 fn without_login(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
         if let Some(ContextValue::String(value)) = error.get(kind) {
-            error.insert(kind, ContextValue::String(crate::escape::line(&url::without_login(value)).into_owned()));
+            error.insert(
+                kind,
+                ContextValue::String(crate::values::escape::line(&url::without_login(value)).into_owned()),
+            );
         }
     }
     error

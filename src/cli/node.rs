@@ -12,8 +12,8 @@ use super::data_dir::AtNextStart;
 use super::output::{Format, say, table};
 use crate::api::nodes::Removed;
 use crate::api::status::{ClusterStatus, Verdict};
-use crate::cluster::recovery::StartRequest;
-use crate::health::members::NodeStatus;
+use crate::node::cluster::recovery::StartRequest;
+use crate::node::health::members::NodeStatus;
 
 /// How often to check the progress of a drain.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
-use crate::escape;
+use crate::values::escape;
 use crate::values::url::without_logins;
 
 /// Whether standard output is reserved for JSON.

@@ -9,7 +9,7 @@ use super::image_names::{self, accepted};
 use super::input::EXIT_USAGE;
 use super::output::{complain, counted};
 use crate::api::promotions::{Promoted, PromotedImage, Promotion, Promotions};
-use crate::image::{ImageName, ShortDigest};
+use crate::registry::image::{ImageName, ShortDigest};
 use crate::values::name;
 
 /// Copy images to other repositories, with all platforms, signatures and reports.

@@ -4,7 +4,7 @@ use chaos_tests::generated::{self, link, prose, table};
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::help::GROUPS;
-use crate::config::Config;
+use crate::process::config::Config;
 
 const PAGE: &str = "docs/commands.md";
 

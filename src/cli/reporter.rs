@@ -13,12 +13,12 @@ use super::image_names::if_earlier_release;
 use super::output::{complain, progress, table};
 use crate::documents::account::is_name;
 use crate::kubernetes::{ClusterListing, Kubernetes};
-use crate::reporters::ReportingClusters;
-use crate::reporters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn, UsedImage};
-use crate::signals;
-use crate::timestamp::ago;
+use crate::process::signals;
+use crate::registry::other_clusters::ReportingClusters;
+use crate::registry::other_clusters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn, UsedImage};
 use crate::values::path;
 use crate::values::text::bare;
+use crate::values::timestamp::ago;
 
 /// The longest pause after a failure. Retention waits for half a minute.
 const PAUSE_MAX: Duration = Duration::from_secs(16);

@@ -8,10 +8,10 @@ use reqwest::{Method, StatusCode};
 use super::api::{self, Query};
 use super::output::{complain, table};
 use super::{exposure, reporter};
+use crate::admission::workloads::{RunningImage, RunningImages};
 use crate::api::running::WantedImage;
 use crate::documents::image_reference::ImageReference;
-use crate::reports::Question;
-use crate::running::{RunningImage, RunningImages};
+use crate::trust::scans::Question;
 use crate::values::registry_host::registry_of;
 
 /// List the images of all pods and workloads, and whether they would start if every other registry were down.

@@ -8,7 +8,7 @@ use reqwest::Method;
 use super::api::{self, Query};
 use super::output::table;
 use crate::api::scrub::Scrubs;
-use crate::upkeep::NodeScrub;
+use crate::registry::maintenance::NodeScrub;
 
 /// Show how far the nodes have verified their files, or verify them now
 #[derive(Debug, clap::Subcommand)]

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use super::api::SECRET_FILE;
 use super::output::say_lines;
-use crate::secret;
+use crate::peers::secret;
 
 /// Create a cluster secret, which the nodes use to trust each other.
 #[derive(Debug, clap::Subcommand)]

@@ -7,10 +7,10 @@ use super::api::{self, Failure, Query};
 use super::input::duration;
 use super::output::{complain, table};
 use crate::api::status::{ClusterStatus, Verdict};
-use crate::health::members::{NodeStatus, Role};
-use crate::health::of_members::{copies, of_members};
-use crate::health::tasks::{TaskStatus, has_just_started};
-use crate::problems::Problem;
+use crate::node::health::members::{NodeStatus, Role};
+use crate::node::health::of_members::{copies, of_members};
+use crate::node::health::tasks::{TaskStatus, has_just_started};
+use crate::process::problems::Problem;
 
 /// Exit status if no node answered.
 const EXIT_NO_ANSWER: u8 = 2;

@@ -5,9 +5,9 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::api::{self, Node};
 use super::output::complain;
+use crate::admission::workloads::StoppedImage;
 use crate::api::running::StoppedImages;
 use crate::documents::{join, parse_stored};
-use crate::running::StoppedImage;
 
 /// Whether a change of this document can stop an image.
 pub(super) fn decides_on_pods(name: &DocumentName) -> bool {

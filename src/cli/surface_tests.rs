@@ -7,8 +7,8 @@ use chaos_tests::offered::still_offered;
 use clap::{Arg, Args as _, Command, CommandFactory as _};
 use serde_json::{Value, json};
 
-use crate::config::Config;
 use crate::documents::{parse_all, schema};
+use crate::process::config::Config;
 
 /// What no document has as a field.
 const NO_FIELD: &str = "?";

@@ -15,7 +15,7 @@ use super::tag_list::List;
 use super::{image_names, input};
 use crate::api::tags::{Rollback as RollbackTo, RolledBack, TagHistory};
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
-use crate::image::{ImageName, Pointer};
+use crate::registry::image::{ImageName, Pointer};
 
 /// List tags, show their history, and change them
 #[derive(Debug, clap::Subcommand)]

@@ -11,9 +11,9 @@ use super::api::Node;
 use super::output::{Format, say, table};
 use super::{image_names, input};
 use crate::api::inspection::{DescribedTag, DescribedTags};
-use crate::image::ShortDigest;
-use crate::timestamp::ago;
+use crate::registry::image::ShortDigest;
 use crate::values::name;
+use crate::values::timestamp::ago;
 use crate::values::version::Version;
 
 /// Print the tags of a repository, one per line

@@ -10,7 +10,7 @@ use reqwest::Method;
 
 use super::api::{self, Failure, Node};
 use super::output::{complain, output_closed, say_json};
-use crate::feed::event::Event;
+use crate::events::watch::event::Event;
 
 /// A node sends something at least every 15 seconds. After this time without data, the connection is considered lost.
 const SILENCE: Duration = Duration::from_secs(45);

@@ -13,7 +13,7 @@ use super::issuer::Issuer;
 use super::revocations::{NO_REVOCATIONS, Revocations, revocations_name};
 use super::secret_history::SecretHistory;
 use super::source::text_in_force;
-use crate::blocking::blocking;
+use crate::process::blocking::blocking;
 
 /// A part of a list of records is full once the sum of their [`weight`] reaches this.
 const PART_WEIGHT: usize = 4000;

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 use super::stand_ins;
-use crate::timestamp;
 use crate::values::duration;
+use crate::values::timestamp;
 
 /// The type of statement that `cosign sign` makes. Only this one approves an image: CI signs failed scans with the same key.
 pub(crate) const APPROVAL: &str = "https://sigstore.dev/cosign/sign/v1";

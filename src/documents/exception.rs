@@ -8,9 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::image_pattern::{Pattern, namespace};
 #[cfg(test)]
 use super::stand_ins;
-use crate::timestamp::rfc3339;
 use crate::values::duration;
 use crate::values::syntax::or_empty;
+use crate::values::timestamp::rfc3339;
 
 /// The most patterns in a list of an exception.
 const PATTERNS_MAX: usize = 1000;

@@ -1,7 +1,7 @@
 //! The documents `follow/NAME`: which repositories are copied from which other site.
 
 use flotilla_raft::RepositoryName;
-use flotilla_raft::follow::FollowScope;
+use flotilla_raft::second_site::FollowScope;
 use reqwest::Url;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

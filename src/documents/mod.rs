@@ -1,11 +1,11 @@
-//! Documents: settings, policies, blocks, signers, access and retention rules, accounts, issuers and hooks, written in YAML or
-//! JSON. Each begins with its `kind`. Kinds of which there can be several also have a `name`.
+//! What operators apply: settings, policies, blocks, signers, access and retention rules, accounts, issuers, hooks and others, written
+//! in YAML or JSON. There is one file for each kind, which parses and checks it. [`in_force`] is where all parts of a node read them.
 //!
-//! All kinds share one command in the log, one API ([`crate::api`]) and one set of CLI commands. Settings take effect
-//! in `flotilla_raft::rules` and [`crate::admission`], policies, blocks and signers in [`crate::admission`], and the others in
-//! [`crate::access`].
+//! Each document begins with its `kind`. Kinds of which there can be several also have a `name`. All kinds share one command in the
+//! log, one API and one set of CLI commands. The comments of the fields are also their descriptions in the JSON Schema and in
+//! docs/document-reference.md.
 //!
-//! The comments of the fields are also their descriptions in the JSON Schema and in docs/document-reference.md.
+//! A document **never** acts by itself: it takes effect in the folder of its feature, or in `flotilla_raft::rules`.
 
 pub(crate) mod access;
 pub(crate) mod account;

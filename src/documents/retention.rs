@@ -12,9 +12,9 @@ use super::delegation::{Delegation, Part};
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, check_time, yaml};
-use crate::timestamp;
 use crate::values::patterns::{self, Names, compile_pattern};
 use crate::values::syntax::or_empty;
+use crate::values::timestamp;
 use crate::values::{duration, size};
 
 /// The maximum number of rules, and of tag patterns in one of them.

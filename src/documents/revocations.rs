@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::account::is_name;
 use super::issuer::{TOKEN_LIFETIME_MAX, is_username};
 use super::{DOCUMENT_MAX, InvalidDocument, yaml};
-use crate::timestamp::rfc3339;
 use crate::values::duration;
+use crate::values::timestamp::rfc3339;
 
 /// The text of the document without any entry.
 pub(crate) const NO_REVOCATIONS: &str = "kind: revocations\nusers: []\n";

@@ -55,13 +55,13 @@ pub(crate) struct Settings {
     /// How long to keep changes, earlier versions of tags, and deleted manifests that had a tag.
     #[serde(deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
-    #[cfg_attr(test, schema(default = json!(crate::timestamp::duration(Settings::default().history))))]
+    #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(Settings::default().history))))]
     history: Duration,
     /// How long a blob must be unused before it is deleted. After uploading its first blob, a client has this long to
     /// push the manifest.
     #[serde(deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
-    #[cfg_attr(test, schema(default = json!(crate::timestamp::duration(Settings::default().garbage_grace))))]
+    #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(Settings::default().garbage_grace))))]
     garbage_grace: Duration,
     /// The number of copies of blobs in some repositories, instead of `replicas` in the configuration of the nodes. A
     /// blob in several repositories gets the highest number.

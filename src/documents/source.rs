@@ -67,7 +67,8 @@ impl DocumentSource {
     /// # Errors
     /// The name would not fit into a comment.
     pub(crate) fn new(name: &str) -> Result<Self, String> {
-        let is_valid = (1..=NAME_MAX).contains(&name.len()) && name.trim() == name && crate::escape::line(name) == name;
+        let is_valid =
+            (1..=NAME_MAX).contains(&name.len()) && name.trim() == name && crate::values::escape::line(name) == name;
         is_valid.then(|| Self(name.to_owned())).ok_or_else(|| format!("a source is one line of 1 to {NAME_MAX} bytes"))
     }
 

@@ -44,14 +44,14 @@ pub(crate) struct Upstream {
     /// How long a tag is served before the upstream is asked whether it has moved.
     #[serde(default = "default_fresh_for", deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
-    #[cfg_attr(test, schema(default = json!(crate::timestamp::duration(default_fresh_for()))))]
+    #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(default_fresh_for()))))]
     pub(crate) fresh_for: Duration,
     /// The CA certificate of the registry in PEM format, if that is not publicly trusted.
     pub(crate) ca: Option<String>,
     /// Images are only fetched once the registry has had them for this time.
     #[serde(default, deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
-    #[cfg_attr(test, schema(default = json!(crate::timestamp::duration(Duration::default()))))]
+    #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(Duration::default()))))]
     pub(crate) min_age: Duration,
 }
 

@@ -8,11 +8,11 @@ use actix_web::http::header::CONTENT_LENGTH;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt};
 
+use crate::access::fairness::pace::Pace;
 use crate::http::error::HttpError;
 use crate::http::guard::check_again;
 use crate::http::memory::Share;
 use crate::http::request;
-use crate::pace::Pace;
 
 /// The most memory, in bytes, that is reserved because of a client's `Content-Length` alone.
 const PROMISE_MAX: u64 = 64 * 1024;

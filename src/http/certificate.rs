@@ -23,11 +23,11 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::blocking::blocking;
-use crate::config::TlsFiles;
-use crate::secret::{ClusterSecret, crypto_provider};
-use crate::timestamp::{now, rfc3339};
+use crate::peers::secret::{ClusterSecret, crypto_provider};
+use crate::process::blocking::blocking;
+use crate::process::config::TlsFiles;
 use crate::values::pem;
+use crate::values::timestamp::{now, rfc3339};
 
 /// How often to check the files for changes. Kubernetes replaces symbolic links, which file events do not report.
 const LOOK_EACH: Duration = Duration::from_secs(10);

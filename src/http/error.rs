@@ -15,11 +15,11 @@ use serde_json::json;
 use super::FLOTILLA_REVISION;
 use super::{checked, decimal};
 use crate::access::LoginError;
+use crate::access::fairness::{self, turns};
 use crate::blobs::BlobError;
-use crate::blocking::blocking;
-use crate::problems::disk_errors;
-use crate::request_id;
-use crate::shares::{self, turns};
+use crate::process::blocking::blocking;
+use crate::process::problems::disk_errors;
+use crate::process::request_id;
 
 /// The specification's error codes that this registry uses, and two of its own: `UNAVAILABLE` and `UNKNOWN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -79,7 +79,7 @@ struct Entry {
 
 /// docker and others print a message as it is, and it may repeat an upstream or the reason of a block.
 fn as_one_line<S: serde::Serializer>(message: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&crate::escape::line(message))
+    serializer.serialize_str(&crate::values::escape::line(message))
 }
 
 impl HttpError {
@@ -439,7 +439,7 @@ where
     T: Send + 'static,
     E: Into<HttpError> + Send + 'static,
 {
-    blocking_in_turn(shares::turn().await?, work).await
+    blocking_in_turn(fairness::turn().await?, work).await
 }
 
 /// [`blocking_http`] for a request that has already waited for its turn.

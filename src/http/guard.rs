@@ -32,12 +32,12 @@ use super::record::{Audited, ContentNotes, HandlerNotes, Record, RequestBody, Re
 use super::route::{Answers, Route, is_page};
 use super::socket::Socket;
 use super::unsent::UnsentShare;
+use crate::access::audit::AuditLog;
+use crate::access::fairness::{Claimant, Holder, Shares};
 use crate::access::{Access, Client, decode_basic};
-use crate::audit::AuditLog;
-use crate::config::{Auth, Config};
 use crate::documents::access::Permission;
-use crate::request_id;
-use crate::shares::{Claimant, Holder, Shares};
+use crate::process::config::{Auth, Config};
+use crate::process::request_id;
 
 /// docker recognises a registry by this header.
 const DOCKER_DISTRIBUTION_API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
@@ -64,7 +64,7 @@ struct Needed {
 }
 
 /// The repository in the path of a request, if the client has the permission for it that the route needs.
-pub(super) fn checked_repository(request: &HttpRequest) -> Option<RepositoryName> {
+pub(crate) fn checked_repository(request: &HttpRequest) -> Option<RepositoryName> {
     request.extensions().get::<Needed>()?.repository.clone()
 }
 
@@ -140,7 +140,7 @@ impl Guard {
         }
     }
 
-    pub(super) fn consensus(&self) -> &Consensus {
+    pub(crate) fn consensus(&self) -> &Consensus {
         &self.consensus
     }
 

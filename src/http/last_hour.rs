@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 
-use crate::timestamp::now;
+use crate::values::timestamp::now;
 
 /// The length of an hour in minutes.
 pub(crate) const MINUTES: usize = 60;

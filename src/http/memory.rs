@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use crate::access::fairness::{Claimant, Holder, Tally};
 use crate::http::error::HttpError;
-use crate::shares::{Claimant, Holder, Tally};
 
 /// How long a request waits for memory that other requests hold.
 const PATIENCE: Duration = Duration::from_secs(10);

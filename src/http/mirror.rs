@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use reqwest::Url;
 
 use super::certificate::PortCertificate;
-use crate::config::Config;
 use crate::documents::in_force::Upstreams;
 use crate::documents::upstreams::Named;
+use crate::process::config::Config;
 use crate::values::registry_host::host_of;
 
 /// The most registries that the log mentions. Any client can send another name.

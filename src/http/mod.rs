@@ -1,4 +1,8 @@
-//! What every request on the client port passes through: routes, the guard, errors, bodies and their limits.
+//! What every request on the client port passes through. [`route`] lists the paths with the permissions that they need, [`guard`]
+//! identifies the client and checks them, [`record`] logs and counts the request, and [`error`] turns errors into OCI codes. The other
+//! files limit the time and memory that a request may take.
+//!
+//! It **never** calls a handler by name, and does not know what one does.
 
 pub(crate) mod body;
 pub(crate) mod certificate;
@@ -20,7 +24,6 @@ pub(crate) mod revision;
 pub(crate) mod route;
 pub(crate) mod socket;
 mod unsent;
-pub(crate) mod view;
 
 use actix_web::http::header::{HeaderName, HeaderValue};
 

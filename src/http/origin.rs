@@ -12,7 +12,7 @@ use actix_web::http::header::{
 use actix_web::http::{Method, StatusCode, Uri, uri::Authority};
 
 use super::error::{Code, HttpError};
-use crate::config::Config;
+use crate::process::config::Config;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 

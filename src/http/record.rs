@@ -35,12 +35,12 @@ use super::readiness::InFlight;
 use super::request::text;
 use super::route::{MANIFEST, is_page};
 use super::unsent::UnsentShare;
+use crate::access::audit::{AuditLog, AuditRecord, abbreviated};
+use crate::access::fairness::connections::InUse;
 use crate::access::{Client, Reason};
-use crate::audit::{AuditLog, AuditRecord, abbreviated};
 use crate::documents::access::ANONYMOUS;
-use crate::request_id;
-use crate::shares::connections::InUse;
-use crate::timestamp::{now, rfc3339};
+use crate::process::request_id;
+use crate::values::timestamp::{now, rfc3339};
 
 /// The beginning of a text that a client chose.
 pub(super) fn shortened(text: &str) -> &str {
@@ -73,7 +73,7 @@ pub(crate) struct HandlerNotes {
 
 /// The content that the client's view has handed out for a request. Cheap to clone; clones share their notes.
 #[derive(Clone, Default)]
-pub(super) struct ContentNotes(Arc<Mutex<NotedContent>>);
+pub(crate) struct ContentNotes(Arc<Mutex<NotedContent>>);
 
 #[derive(Default)]
 struct NotedContent {
@@ -83,12 +83,12 @@ struct NotedContent {
 
 impl ContentNotes {
     /// The notes of a request, which are kept in its extensions.
-    pub(super) fn of(request: &HttpRequest) -> Self {
+    pub(crate) fn of(request: &HttpRequest) -> Self {
         request.extensions_mut().get_or_insert_with(Self::default).clone()
     }
 
     /// Notes a manifest, unless the record is full.
-    pub(super) fn add_manifest(&self, digest: Digest) {
+    pub(crate) fn add_manifest(&self, digest: Digest) {
         let manifests = &mut self.0.lock().manifests;
         if manifests.len() < MANIFESTS_MAX && !manifests.contains(&digest) {
             manifests.push(digest);
@@ -96,7 +96,7 @@ impl ContentNotes {
     }
 
     /// Notes the blob that the response contains.
-    pub(super) fn set_blob(&self, digest: Digest) {
+    pub(crate) fn set_blob(&self, digest: Digest) {
         self.0.lock().blob = Some(digest);
     }
 

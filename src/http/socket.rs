@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::read_ahead::ReadAhead;
-use crate::shares::connections::Seat;
+use crate::access::fairness::connections::Seat;
 
 /// How long a TLS handshake may take. In a rollout, hundreds of them wait for the same processor.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use flotilla_raft::{Consensus, Member, Task, WholeState as _};
 
 use super::Installation;
 use super::events::{ClusterView, Notice, Watch};
-use crate::problems::Problems;
+use crate::process::problems::Problems;
 
 /// How often to look.
 const LOOK_EVERY: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Installation;
-use crate::problems::Problem;
+use crate::process::problems::Problem;
 
 /// The key with the documents.
 const DOCUMENTS_KEY: &str = "documents.yaml";

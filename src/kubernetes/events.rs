@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::escape;
-use crate::problems::{Problem, ProblemKind};
+use crate::process::problems::{Problem, ProblemKind};
+use crate::values::escape;
 
 /// How long a drain may move no blobs before it counts as stuck.
 const DRAIN_STUCK_AFTER: Duration = Duration::from_secs(10 * 60);

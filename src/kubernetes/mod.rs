@@ -1,5 +1,9 @@
-//! The API server of Kubernetes. No other module sends requests to it.
+//! The only code that talks to the API server of Kubernetes. It lists the [`workloads`], reviews tokens and roles, writes [`events`],
+//! and looks after Flotilla's own installation: its StatefulSet, its webhooks, and its Services when a machine dies ([`failover`]).
+//!
+//! It **never** answers a request: the calls that Kubernetes makes to Flotilla enter in `admission/`.
 
+mod cluster_report;
 mod controller;
 mod documents;
 mod events;
@@ -12,7 +16,6 @@ mod outages;
 mod pods;
 mod recent;
 mod refusals;
-mod report;
 mod running_images;
 mod stateful_set;
 mod surplus;
@@ -44,6 +47,7 @@ use tokio::time::timeout;
 
 use crate::documents::access::Permission;
 use crate::values::pem;
+pub(crate) use cluster_report::ClusterListing;
 pub(crate) use controller::Controller;
 pub(crate) use documents::{AppliedNote, Declaration, Declared};
 pub(crate) use events::Notice;
@@ -52,7 +56,6 @@ pub(crate) use installation::Installation;
 pub(crate) use recent::Age;
 use recent::Recent;
 use refusals::ListAnswers;
-pub(crate) use report::ClusterListing;
 pub(crate) use running_images::MentionedImages;
 pub(crate) use stateful_set::DOCUMENTS_ANNOTATION;
 pub(crate) use surplus::SurplusIds;

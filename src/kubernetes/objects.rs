@@ -12,7 +12,7 @@ use kube::Client;
 use kube::client::Body;
 use serde_json::Value;
 
-use crate::blocking::blocking;
+use crate::process::blocking::blocking;
 
 const TEMPLATE: &str = "/spec/template/spec";
 

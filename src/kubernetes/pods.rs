@@ -9,7 +9,7 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use super::Installation;
-use crate::timestamp::rfc3339;
+use crate::values::timestamp::rfc3339;
 
 /// The reason in a `Ready` condition that a node has set to false.
 const MARK: &str = "FlotillaNodeUnreachable";

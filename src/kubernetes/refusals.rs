@@ -205,7 +205,7 @@ mod tests {
                 write!(request.get_mut(), "HTTP/1.1 {status} \r\nconnection: close\r\n\r\n{body}").unwrap();
             }
         });
-        let _ = crate::secret::crypto_provider().install_default();
+        let _ = crate::peers::secret::crypto_provider().install_default();
         Kubernetes::connect(Some(file.path()), None).await.unwrap().unwrap()
     }
 

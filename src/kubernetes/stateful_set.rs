@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::events::Notice;
 use super::{ANSWER_LIMIT, Installation};
-use crate::timestamp::rfc3339;
+use crate::values::timestamp::rfc3339;
 
 /// The annotation of the StatefulSet that names the ConfigMap with its documents. Unlike a setting, it restarts no pod.
 pub(crate) const DOCUMENTS_ANNOTATION: &str = "flotilla.dev/documents";

@@ -10,13 +10,13 @@ use super::login::{check_form, proof_field, see};
 use super::{Live, Page, host, is_plain, public_url};
 use crate::access::{Client, LoginError};
 use crate::api::account::Profile;
-use crate::escape;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::request::client;
 use crate::node::Node;
-use crate::timestamp::expiry;
+use crate::values::escape;
 use crate::values::registry_host::host_of;
+use crate::values::timestamp::expiry;
 
 /// `GET /ui/account`
 pub(super) async fn show(request: HttpRequest) -> Result<HttpResponse, HttpError> {

@@ -9,17 +9,17 @@ use maud::{Markup, html};
 
 use super::{Live, Page, ago};
 use crate::api::cluster::status;
-use crate::api::report::{self, NodeReport};
+use crate::api::last_hour::{self, NodeReport};
 use crate::api::status::Verdict;
-use crate::health::members::{NodeStatus, Role};
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::last_hour::MINUTES;
 use crate::http::request::client;
 use crate::node::Node;
-use crate::node_id::node_id_text;
-use crate::problems::{Problem, ProblemKind};
-use crate::timestamp::duration;
+use crate::node::health::members::{NodeStatus, Role};
+use crate::peers::node_id::node_id_text;
+use crate::process::problems::{Problem, ProblemKind};
+use crate::values::timestamp::duration;
 
 /// The size of a chart and its bars, in units of its own. The stylesheet stretches it.
 const CHART_HEIGHT: u64 = 40;
@@ -32,7 +32,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let client = client(&request)?;
     let status = status(&node).await?;
     let reports: BTreeMap<_, _> =
-        report::all(&node).await?.into_iter().map(|(id, report)| (node_id_text(id), report)).collect();
+        last_hour::all(&node).await?.into_iter().map(|(id, report)| (node_id_text(id), report)).collect();
     let is_unique = |name: &str| status.nodes.iter().filter(|node| node.name == name).count() == 1;
     let sum = |counts: fn(&NodeReport) -> &[u32]| {
         let mut sum = vec![0; MINUTES];

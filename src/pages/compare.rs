@@ -12,11 +12,11 @@ use super::image::{Image, unknown};
 use super::{Live, Page, address, limited, short};
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
-use crate::http::view::Repository;
-use crate::image::Platform;
-use crate::inspection::platform_name;
 use crate::node::Node;
-use crate::oci::extract::encoded;
+use crate::registry::image::Platform;
+use crate::registry::oci::extract::encoded;
+use crate::registry::view::Repository;
+use crate::trust::inspection::platform_name;
 
 /// Two images of a repository, by their tags or digests.
 pub(super) async fn show(

@@ -17,14 +17,14 @@ use super::{
 use crate::access::Client;
 use crate::admission::Admission;
 use crate::documents::access::Permission;
-use crate::escape;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::client;
-use crate::http::view::{Handout, Item, Purpose, Repository, View};
-use crate::image::{Artifact, Descriptor, Manifest, Platform, ShortDigest, TITLE};
-use crate::inspection::{ImageSummary, Inspection, PATIENCE, Wanted, platform_name};
 use crate::node::Node;
-use crate::oci::content;
+use crate::registry::image::{Artifact, Descriptor, Manifest, Platform, ShortDigest, TITLE};
+use crate::registry::oci::content;
+use crate::registry::view::{Handout, Item, Purpose, Repository, View};
+use crate::trust::inspection::{ImageSummary, Inspection, PATIENCE, Wanted, platform_name};
+use crate::values::escape;
 
 /// The largest manifest or configuration that is shown, in bytes.
 const DOCUMENT_MAX: u64 = 1 << 20;

@@ -1,4 +1,6 @@
-//! Web pages that show the images and the state of the cluster. They only read: for changes, they show the command.
+//! Web pages that show the images and the state of the cluster, and let people log in and manage their own tokens.
+//!
+//! They **never** change an image or a rule: for that, they show the command.
 
 mod account;
 mod audit;
@@ -33,18 +35,18 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use serde_json::Value;
 
 use crate::access::Client;
-use crate::blocking::blocking;
 use crate::documents::access::Permission;
-use crate::escape;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::guard::Guard;
 use crate::http::request::{client, header, query};
 use crate::http::route::{Route, is_page};
-use crate::http::view::{Repository, View};
-use crate::image::ImageName;
 use crate::node::Node;
-use crate::timestamp::{self, passed, rfc3339};
+use crate::process::blocking::blocking;
+use crate::registry::image::ImageName;
+use crate::registry::view::{Repository, View};
+use crate::values::escape;
+use crate::values::timestamp::{self, passed, rfc3339};
 
 /// The `Content-Security-Policy` of all pages: only our own stylesheet and script may be used.
 const SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \

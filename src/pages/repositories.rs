@@ -16,14 +16,14 @@ use crate::api::cluster;
 use crate::api::repositories::{SizedRepository, Sort, first_by};
 use crate::api::status::Verdict;
 use crate::documents::access::Permission;
-use crate::escape;
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
-use crate::http::view::View;
-use crate::image::ShortDigest;
-use crate::inspection::{About, Examiner};
 use crate::node::Node;
-use crate::oci::extract::encoded;
+use crate::registry::image::ShortDigest;
+use crate::registry::oci::extract::encoded;
+use crate::registry::view::View;
+use crate::trust::inspection::{About, Examiner};
+use crate::values::escape;
 
 /// The most first path segments that the page offers.
 const FOLDERS_MAX: usize = 100;

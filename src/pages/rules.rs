@@ -15,16 +15,16 @@ use crate::admission::Admission;
 use crate::admission::explain::{Explanation, explained};
 use crate::admission::metrics::Denial;
 use crate::api::access::{ExplainedAccess, explain};
-use crate::api::report;
+use crate::api::last_hour;
 use crate::api::repositories::QuotaUse;
 use crate::documents::access::Permission;
 use crate::documents::account::{Robot, is_account};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
-use crate::http::view::View;
 use crate::node::Node;
-use crate::timestamp::duration;
+use crate::registry::view::View;
+use crate::values::timestamp::duration;
 
 /// How many denials are shown.
 const DENIALS: usize = 20;
@@ -55,7 +55,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     };
     let access_explained = if who.is_some() { Some(explain(&node.guard, &request).await) } else { None };
     let is_partial = repository.is_none() && matches!(&*may, "pull" | "push" | "manage");
-    let mut denials: Vec<_> = report::all(&node).await?.into_values().flat_map(|report| report.denials).collect();
+    let mut denials: Vec<_> = last_hour::all(&node).await?.into_values().flat_map(|report| report.denials).collect();
     denials.sort_by(|one, other| other.time.cmp(&one.time));
     let now_ms = node.consensus.now_ms();
     let (read, rules) = (registry.clone(), node.consensus.rules());

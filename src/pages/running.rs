@@ -6,9 +6,9 @@ use maud::{Markup, html};
 use super::{Live, Page, ago_at, capitalized, short};
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
-use crate::http::view::View;
 use crate::node::Node;
-use crate::reports::Question;
+use crate::registry::view::View;
+use crate::trust::scans::Question;
 
 /// How many images the page has. Those that would not start come first.
 const ROWS: usize = 1000;

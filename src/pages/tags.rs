@@ -17,11 +17,11 @@ use super::{
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
-use crate::http::view::{Repository, View};
-use crate::image::Artifact;
-use crate::inspection::{ImageSummary, Inspection, Wanted, WantedRows};
 use crate::node::Node;
-use crate::oci::extract::encoded;
+use crate::registry::image::Artifact;
+use crate::registry::oci::extract::encoded;
+use crate::registry::view::{Repository, View};
+use crate::trust::inspection::{ImageSummary, Inspection, Wanted, WantedRows};
 use crate::values::version::Version;
 
 /// How many tags are read at a time, and how often. Others are missing from the page.

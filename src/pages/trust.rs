@@ -9,11 +9,11 @@ use maud::{Markup, html};
 use super::{address, ago_at, capitalized, limited, short};
 use crate::http::error::HttpError;
 use crate::http::request::query;
-use crate::http::view::{Handout, Item, Purpose, Repository, View};
-use crate::inspection::{Assurance, Attachment, AttachmentRole, Fact, Inspection, PATIENCE, WantedRows};
 use crate::node::Node;
-use crate::oci::content;
-use crate::oci::extract::encoded;
+use crate::registry::oci::content;
+use crate::registry::oci::extract::encoded;
+use crate::registry::view::{Handout, Item, Purpose, Repository, View};
+use crate::trust::inspection::{Assurance, Attachment, AttachmentRole, Fact, Inspection, PATIENCE, WantedRows};
 
 /// How many findings the page of an image has, and how many rows a page with only one list.
 const FIRST_ROWS: usize = 10;

@@ -1,12 +1,16 @@
-//! One reader for each kind of value that people write. Files, environment variables, options, documents and requests all
-//! use these (docs/value-formats.md).
+//! Text that people write and read. There is one reader for each kind of value, which files, environment variables, options, documents
+//! and requests all use (docs/value-formats.md). In the other direction, [`timestamp`] writes times, and [`escape`] makes foreign text
+//! safe to show.
 //!
 //! `parse` reads everything that any release has accepted, with the same meaning. `check` is for new text: it refuses what
 //! can have no effect or is probably a mistake, and says what to write instead.
+//!
+//! It **never** reads the state, and uses no other folder.
 
 pub(crate) mod credential_helper;
 pub(crate) mod credentials;
 pub(crate) mod duration;
+pub(crate) mod escape;
 pub(crate) mod lenient;
 pub(crate) mod name;
 pub(crate) mod password;
@@ -21,6 +25,7 @@ pub(crate) mod syntax;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
+pub(crate) mod timestamp;
 pub(crate) mod tree;
 pub(crate) mod url;
 pub(crate) mod version;

@@ -16,7 +16,7 @@ use sigstore_verify::types::{Artifact, Bundle, HashAlgorithm, Sha256Hash, Signat
 use sigstore_verify::{CertificateError, Error, TimestampError, TransparencyLogError, VerificationPolicy, Verifier};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::timestamp::now;
+use crate::values::timestamp::now;
 
 /// The claims of a certificate that a signer can require, besides its issuer and identity.
 pub(crate) const CLAIMS: [&str; 11] = [
@@ -159,7 +159,7 @@ impl TrustedRoot {
 
     /// Why it may lack the authority or the log that is in use at this time since the Unix epoch.
     pub(crate) fn why_outdated(&self, time: Duration) -> Option<String> {
-        let day = |time: Duration| format!("{:.10}", crate::timestamp::rfc3339(time.as_secs() * 1000));
+        let day = |time: Duration| format!("{:.10}", crate::values::timestamp::rfc3339(time.as_secs() * 1000));
         if self.end < time {
             return Some(format!("none of its certificate authorities is valid after {}", day(self.end)));
         }

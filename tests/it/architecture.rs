@@ -12,6 +12,32 @@ const OURS: [&str; 4] = ["flotilla", "flotilla-raft", "flotilla-storage", "chaos
 const SOURCES: [&str; 8] =
     ["src", "gate/src", "raft/src", "storage/src", "client/src", "chaos-tests/src", "simulation/src", "benches/src"];
 
+/// The folders of `src/`. Each only uses those that follow it.
+const FOLDERS: [&str; 19] = [
+    "cli",
+    "server",
+    "pages",
+    "api",
+    "node",
+    "admission",
+    "cache",
+    "trust",
+    "second_site",
+    "events",
+    "registry",
+    "http",
+    "blobs",
+    "access",
+    "kubernetes",
+    "peers",
+    "documents",
+    "process",
+    "values",
+];
+
+/// The modules of `src/` that answer the requests of clients.
+const HANDLERS: [&str; 5] = ["api", "cache/pull", "pages", "registry/oci", "server/ports"];
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -143,6 +169,41 @@ fn modules_form_no_circle() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn each_folder_only_uses_those_below_it() -> Result<()> {
+    for (module, code) in modules("src")? {
+        let folder = module[0].as_str();
+        if ["lib", "main", "properties"].contains(&folder) {
+            continue;
+        }
+        let position = FOLDERS.iter().position(|known| *known == folder);
+        let position = position.with_context(|| format!("move src/{folder} into one of {FOLDERS:?}"))?;
+        let mut paths = paths_after("crate::", &code);
+        if module.len() == 1 {
+            paths.extend(paths_after("super::", &code));
+        }
+        for path in paths {
+            let used = path.split("::").next().unwrap_or_default();
+            ensure!(FOLDERS[position..].contains(&used), "src/{} must not use {path}", module.join("/"));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn each_folder_says_what_it_never_does_and_the_manual_has_their_order() -> Result<()> {
+    for folder in FOLDERS {
+        let code = fs::read_to_string(root().join("src").join(folder).join("mod.rs"))?;
+        let mut introduction = code.lines().take_while(|line| line.starts_with("//!"));
+        ensure!(introduction.any(|line| line.contains("**never**")), "src/{folder}/mod.rs must say what it never does");
+    }
+    let manual = fs::read_to_string(root().join("docs/ARCHITECTURE.md"))?;
+    let rows = manual.lines().filter_map(|line| line.strip_prefix("| `src/")?.split_once("/` |"));
+    let listed = Vec::from_iter(rows.map(|(folder, _)| folder));
+    ensure!(listed == FOLDERS, "docs/ARCHITECTURE.md lists {listed:?}");
+    Ok(())
+}
+
 /// Invariant I35. Without the trait, a handler that reads repositories past the client's view does not compile.
 #[test]
 fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
@@ -155,20 +216,34 @@ fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
         "api/documents/declared",
         "api/documents/sync",
         "api/ended",
-        "api/former",
+        "api/legacy",
         "api/metrics",
-        "oci/shared_rows",
+        "registry/oci/shared_rows",
     ];
     let modules = modules("src")?;
     let names = modules.iter().filter(|(_, code)| code.contains("WholeState")).map(|(module, _)| module.join("/"));
     let found: Vec<_> = names.filter(|name| is_handler(name)).collect();
-    ensure!(found == accepted, "read repositories through src/http/view instead: {found:?}");
+    ensure!(found == accepted, "read repositories through src/registry/view instead: {found:?}");
     Ok(())
 }
 
 /// Whether a module answers the requests of clients.
 fn is_handler(module: &str) -> bool {
-    ["api", "oci", "pages", "ports", "upstream/pull"].iter().any(|folder| module.starts_with(folder))
+    HANDLERS.iter().any(|folder| module.starts_with(folder))
+}
+
+/// A handler that moves would otherwise leave the two checks of the view without anybody noticing.
+#[test]
+fn the_list_of_handlers_is_up_to_date() -> Result<()> {
+    let modules = modules("src")?;
+    let names = Vec::from_iter(modules.keys().map(|module| module.join("/")));
+    for handler in HANDLERS {
+        ensure!(names.iter().any(|name| name == handler), "src/{handler} has moved: correct HANDLERS");
+    }
+    let routes = modules.iter().filter(|(_, code)| code.contains("#[utoipa::path"));
+    let missed = Vec::from_iter(routes.map(|(module, _)| module.join("/")).filter(|name| !is_handler(name)));
+    ensure!(missed.is_empty(), "add these to HANDLERS: {missed:?}");
+    Ok(())
 }
 
 /// Invariant I42. These calls read bytes or deleted manifests without regard to blocks, deletions and the audit log.
@@ -193,15 +268,15 @@ fn handlers_and_pages_only_get_content_from_the_view() -> Result<()> {
         "api/blocks/places",
         "api/blocks/versions",
         // These implement the calls, or take the size of a blob.
-        "oci",
-        "oci/blobs",
-        "oci/content",
-        "oci/manifests",
+        "registry/oci",
+        "registry/oci/blobs",
+        "registry/oci/content",
+        "registry/oci/manifests",
         // It only asks whether an index has been pushed before.
-        "oci/nesting",
+        "registry/oci/nesting",
         // It stores a manifest again where it was.
-        "oci/rollback",
-        "oci/shared_rows",
+        "registry/oci/rollback",
+        "registry/oci/shared_rows",
     ];
     let mut found = Vec::new();
     for (module, code) in modules("src")? {
@@ -222,7 +297,7 @@ fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() ->
     let modules = modules("src")?;
     let readers = modules.iter().filter(|(_, code)| reads_fields(code) || code.contains(".indexes_with("));
     let found: Vec<_> = readers.map(|(module, _)| module.join("/")).collect();
-    ensure!(found == ["image/graph", "image/manifest"], "use src/image instead: {found:?}");
+    ensure!(found == ["registry/image/graph", "registry/image/manifest"], "use src/registry/image instead: {found:?}");
     Ok(())
 }
 
@@ -230,7 +305,7 @@ fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() ->
 #[test]
 fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
     // The records of the audit log, the output of the drill's own command, one fixed sentence, and the log.
-    let accepted = ["audit", "cli/drill/run", "cli/output", "lib", "log"];
+    let accepted = ["access/audit", "cli/drill/run", "cli/output", "lib", "process/log"];
     let prints = |code: &str| {
         let code = code.replace("().is_terminal()", "");
         ["print!(", "println!(", "io::stdout()", "io::stderr()", "(stdout()", "(stderr()", "comfy_table"]
@@ -250,7 +325,7 @@ fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
 #[test]
 fn one_module_builds_the_clients_for_other_servers() -> Result<()> {
     // Nodes trust each other by the cluster secret, and never read the authorities of the system.
-    let accepted = ["outgoing", "secret"];
+    let accepted = ["peers/secret", "process/outgoing"];
     let builds = |code: &str| {
         let imports_client = paths_after("reqwest::", code).iter().any(|path| path == "Client");
         let client = if imports_client { "Client" } else { "reqwest::Client" };
@@ -261,7 +336,7 @@ fn one_module_builds_the_clients_for_other_servers() -> Result<()> {
     };
     let modules = modules("src")?;
     let found: Vec<_> = modules.iter().filter(|(_, code)| builds(code)).map(|(module, _)| module.join("/")).collect();
-    ensure!(found == accepted, "use src/outgoing.rs instead: {found:?}");
+    ensure!(found == accepted, "use src/process/outgoing.rs instead: {found:?}");
     Ok(())
 }
 

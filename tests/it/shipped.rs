@@ -21,7 +21,7 @@ fn a_static_program_looks_up_names_without_the_modules_of_the_machine() -> Resul
     chaos_tests::namespaces::require()?;
     let folder = tempfile::tempdir()?;
     let program = format!(
-        r#"#[path = "{ROOT}/src/name_service.rs"] mod name_service;
+        r#"#[path = "{ROOT}/src/process/name_service.rs"] mod name_service;
         fn main() {{
             if std::env::args().len() > 1 {{ name_service::use_built_in_sources() }}
             let host = std::net::ToSocketAddrs::to_socket_addrs("localhost:1");

@@ -5,19 +5,19 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{AccountsChange, ManifestPut};
-use crate::follow::{
-    CopiedChange, FollowLag, FollowScope, HistoryMark, Lead, Mirrored, MissingTags, SavedRole, SourcePosition,
-};
 use crate::level;
 use crate::names::{DocumentName, RepositoryName};
 use crate::provenance::CopyOrigin;
+use crate::second_site::{
+    CopiedChange, FollowLag, FollowScope, HistoryMark, Lead, Mirrored, MissingTags, SavedRole, SourcePosition,
+};
 
 /// A change for one `follow` document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowCommand {
     /// The document.
     pub name: DocumentName,
-    /// Applied only if this is still [`crate::follow::FollowRecord::since`], so that nothing arrives after a take-over. 0 without a record.
+    /// Applied only if this is still [`crate::second_site::FollowRecord::since`], so that nothing arrives after a take-over. 0 without a record.
     pub since: u64,
     /// What to do.
     pub action: FollowAction,
@@ -62,7 +62,7 @@ pub enum FollowAction {
     },
     /// Makes changes of the source, all or none, and moves the position with them.
     Advance {
-        /// Applied only if this is still [`crate::follow::FollowRecord::advanced`].
+        /// Applied only if this is still [`crate::second_site::FollowRecord::advanced`].
         base: u64,
         /// The changes, in order. Each tag is named once.
         changes: Vec<(RepositoryName, Mirrored)>,
@@ -155,7 +155,7 @@ pub enum FollowAction {
     },
     /// Like `Advance`, with the origin of each change.
     Repeat {
-        /// Applied only if this is still [`crate::follow::FollowRecord::advanced`].
+        /// Applied only if this is still [`crate::second_site::FollowRecord::advanced`].
         base: u64,
         /// The changes, in order. Each tag is named once.
         changes: Vec<CopiedChange>,

@@ -3,10 +3,10 @@
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::Registry;
-use crate::follow::{ERAS_MAX, Era, FollowLag, FollowRecord, FollowerRecord, HistoryMark, MissingTags};
-use crate::follow_records::FollowRecords;
 use crate::names::{DocumentName, RepositoryName};
-use crate::reported::ReportedImage;
+use crate::other_clusters::ReportedImage;
+use crate::second_site::{ERAS_MAX, Era, FollowLag, FollowRecord, FollowerRecord, HistoryMark, MissingTags};
+use crate::second_site_records::FollowRecords;
 use crate::state_machine::keys;
 
 /// A manifest that the source has deleted, and that is still here.
@@ -174,7 +174,7 @@ fn is_in_eras(eras: &[Era], mark: HistoryMark) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::follow::SourcePosition;
+    use crate::second_site::SourcePosition;
 
     #[test]
     fn a_mark_from_after_the_copy_of_a_disk_is_not_part_of_its_history() {

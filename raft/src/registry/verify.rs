@@ -7,14 +7,14 @@ use uuid::Uuid;
 use super::Registry;
 use crate::answer::Answer;
 use crate::cursor::Place;
-use crate::follow::{Era, FollowLag, FollowerRecord, MissingTags};
-use crate::follow_records::FollowRecords;
 use crate::names::{DocumentName, RepositoryName, Tag};
+use crate::other_clusters::{ReportHead, ReportedImage};
 use crate::records::{
     BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer,
     RepositoryDeletion, RepositoryRecord, RulesRecord, ShelvedBlob, SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
-use crate::reported::{ReportHead, ReportedImage};
+use crate::second_site::{Era, FollowLag, FollowerRecord, MissingTags};
+use crate::second_site_records::FollowRecords;
 use crate::secrets::{AccountSecret, EndedRecord, Fingerprint};
 use crate::state_machine::journal::envelopes;
 use crate::state_machine::{Layout, keys};

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
-use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, read_only, reports};
+use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, other_clusters, read_only};
 use crate::actor;
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentBatch, DocumentChange, DocumentCondition};
@@ -92,7 +92,7 @@ fn write(
         if text.is_none() {
             read_only::release(state, name)?;
         }
-        reports::follow_document(state, name, text.is_some())?;
+        other_clusters::follow_document(state, name, text.is_some())?;
     }
     for (block, digests) in blocked {
         blocks::set(state, block, digests)?;

@@ -5,8 +5,8 @@ use flotilla_storage::StorageError;
 
 use super::{State, keys};
 use crate::command::Proposal;
-use crate::follow::{ERAS_MAX, Era};
 use crate::level;
+use crate::second_site::{ERAS_MAX, Era};
 
 /// Lets the next proposal begin a new era.
 pub(crate) fn end(state: &mut State<'_>) -> Result<(), StorageError> {

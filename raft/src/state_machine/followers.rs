@@ -6,8 +6,8 @@ use flotilla_storage::StorageError;
 
 use super::{Applied, State, keys};
 use crate::answer::{Outcome, Refusal};
-use crate::follow::{FollowerRecord, FollowersAction};
-use crate::reported::ReportedImage;
+use crate::other_clusters::ReportedImage;
+use crate::second_site::{FollowerRecord, FollowersAction};
 
 /// Applies an action.
 pub(super) fn change(state: &mut State<'_>, action: &FollowersAction) -> Applied {

@@ -4,13 +4,13 @@ use flotilla_storage::StorageError;
 use flotilla_storage::planted::Bug;
 
 use super::read_only::{forget_source, records};
-use super::{Applied, State, accounts, documents, keys, mirror, repositories};
+use super::{Applied, State, accounts, documents, followed_images, keys, repositories};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, FirstRole, FollowAction, FollowCommand, FollowStart};
-use crate::follow::{FollowLag, FollowRecord, FollowRole, FollowScope, Lead, SavedRole, SourcePosition, Standing};
-use crate::follow_records::FollowRecords;
 use crate::names::DocumentName;
 use crate::records::DocumentVersion;
+use crate::second_site::{FollowLag, FollowRecord, FollowRole, FollowScope, Lead, SavedRole, SourcePosition, Standing};
+use crate::second_site_records::FollowRecords;
 
 /// The most records. Every push reads them.
 const FOLLOWS_MAX: usize = 64;
@@ -184,7 +184,7 @@ fn act(
             let Some(refusal) = record.refusal(repository) else { return changed(&name) };
             return repositories::erase_history(state, repository, refusal);
         }
-        FollowAction::Sweep(manifests) if record.knows_caches() => mirror::sweep(state, manifests)?,
+        FollowAction::Sweep(manifests) if record.knows_caches() => followed_images::sweep(state, manifests)?,
         FollowAction::Stop(question) if matches!(record.role, FollowRole::Joining(_)) => {
             record.role = FollowRole::Joining(Some(question.clone()));
         }
@@ -215,22 +215,24 @@ fn follow(
             expect_clusters(state, record)?;
         }
         FollowAction::LeaveOut(repository) => record.standing.left_out = Some(repository.clone()),
-        FollowAction::Store { put, time_ms, is_partial } => return mirror::store(state, put, *time_ms, *is_partial),
+        FollowAction::Store { put, time_ms, is_partial } => {
+            return followed_images::store(state, put, *time_ms, *is_partial);
+        }
         FollowAction::StoreCopy { put, time_ms, is_partial, origin } => {
             state.copy_from(origin, &record.name);
-            return mirror::store(state, put, *time_ms, *is_partial);
+            return followed_images::store(state, put, *time_ms, *is_partial);
         }
         FollowAction::Advance { base, changes, postpones, position } if *base == record.advanced => {
             advance(state, record, *position);
-            return mirror::change(state, changes, *postpones);
+            return followed_images::change(state, changes, *postpones);
         }
         FollowAction::Repeat { base, changes, position, known } if *base == record.advanced => {
             let has_consent = record.has_consent();
             advance(state, record, *position);
             record.standing.known = *known;
-            return mirror::repeat(state, &record.name, changes, has_consent);
+            return followed_images::repeat(state, &record.name, changes, has_consent);
         }
-        FollowAction::Sweep(manifests) => mirror::sweep(state, manifests)?,
+        FollowAction::Sweep(manifests) => followed_images::sweep(state, manifests)?,
         FollowAction::Copied(documents) => state.replace(keys::follow_copied(record.name.name()), documents)?,
         _ => return changed(&record.name),
     }

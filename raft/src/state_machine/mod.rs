@@ -11,6 +11,7 @@ mod blocks;
 mod cursors;
 mod documents;
 pub(crate) mod eras;
+mod followed_images;
 mod followers;
 mod follows;
 mod garbage;
@@ -21,11 +22,10 @@ mod layout;
 mod listings;
 pub(crate) mod long_rows;
 mod manifests;
-mod mirror;
+mod other_clusters;
 mod pulls;
 mod read_only;
 mod reader;
-mod reports;
 mod repositories;
 mod requests;
 mod rollback;
@@ -118,8 +118,8 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::ShelveRepository { repository } => repositories::shelve(state, repository),
         Command::ResumeDeletion { repository } => repositories::resume(state, repository),
         Command::Undo(steps) => undo::take(state, steps),
-        Command::ChangeReport(change) => reports::change(state, change),
-        Command::RequestReports => reports::request(state),
+        Command::ChangeReport(change) => other_clusters::change(state, change),
+        Command::RequestReports => other_clusters::request(state),
         Command::MoveCursor { document, cursor } => cursors::advance(state, document, cursor),
         Command::RecordPulls(pulls) => pulls::record(state, pulls),
         Command::EvictManifest { repository, digest } => manifests::evict(state, repository, digest),

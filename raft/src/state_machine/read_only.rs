@@ -5,10 +5,10 @@ use flotilla_storage::{Digest, StorageError};
 use super::{State, keys};
 use crate::answer::Refusal;
 use crate::command::{Command, DocumentChange, UndoAction};
-use crate::follow::{FollowLag, FollowRecord, FollowRole, is_account_document};
-use crate::follow_records::FollowRecords;
 use crate::level;
 use crate::names::{DocumentName, RepositoryName};
+use crate::second_site::{FollowLag, FollowRecord, FollowRole, is_account_document};
+use crate::second_site_records::FollowRecords;
 
 /// The state of all `follow` documents.
 pub(super) fn records(state: &State<'_>) -> Result<Vec<FollowRecord>, StorageError> {

@@ -13,9 +13,9 @@ use crate::documents::block::{Block, has_registry, one_image};
 use crate::documents::former_tag::FormerTag;
 use crate::documents::images::ImageRules;
 use crate::http::error::{HttpError, blocking_http};
-use crate::http::view::View;
-use crate::image::ImageGraph;
 use crate::node::Node;
+use crate::registry::image::ImageGraph;
+use crate::registry::view::View;
 
 /// The most tags of one block in a response. A block has room for fewer.
 const TAGS_MAX: usize = 10_000;

@@ -12,10 +12,10 @@ use tokio::time::{Instant, timeout_at};
 use super::places::PlaceSearch;
 use crate::documents::block::DIGESTS_MAX;
 use crate::http::error::{HttpError, blocking_http};
-use crate::image::{Descent, Manifest, Platform};
 use crate::node::Node;
-use crate::oci::extract::Reference;
-use crate::oci::manifests;
+use crate::registry::image::{Descent, Manifest, Platform};
+use crate::registry::oci::extract::Reference;
+use crate::registry::oci::manifests;
 
 /// How long all questions to the upstream may take together.
 const UPSTREAM_LIMIT: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::documents::former_tag::FormerTag;
-use crate::image::{ImageGraph, former_tags};
+use crate::registry::image::{ImageGraph, former_tags};
 
 /// How many repositories are read at a time.
 const PAGE: usize = 1000;

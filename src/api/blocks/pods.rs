@@ -7,6 +7,7 @@ use flotilla_storage::Digest;
 
 use super::plan::BlockPlan;
 use crate::admission::preview::{Assumption, Placed};
+use crate::admission::workloads::used_by;
 use crate::documents::block::BlockTarget;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
@@ -14,7 +15,6 @@ use crate::documents::parse_stored;
 use crate::http::error::HttpError;
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 use crate::node::Node;
-use crate::running::used_by;
 
 /// The most pods that a plan names.
 const PODS_MAX: usize = 100;

@@ -5,8 +5,8 @@ use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::image::ImageGraph;
-use crate::timestamp::rfc3339;
+use crate::registry::image::ImageGraph;
+use crate::values::timestamp::rfc3339;
 
 /// The most versions of a tag that are read.
 const HISTORY_MAX: usize = 10_000;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
 use flotilla_raft::command::DocumentBatch;
-use flotilla_raft::follow::FollowRole;
+use flotilla_raft::second_site::FollowRole;
 use flotilla_raft::secrets::{AccountOrigin, EndedRecords, SecretIndex as _, SecretTerms};
 use flotilla_raft::{Command, DocumentCondition, DocumentName, Refusal, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_raft::follow::is_account_document;
+use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{Fingerprint, SecretIndex as _};
 use flotilla_raft::{DocumentName, Refusal, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;

@@ -20,7 +20,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
 use crate::kubernetes::{AppliedNote, DOCUMENTS_ANNOTATION, Declaration, Installation};
 use crate::node::Node;
-use crate::problems::{Problem, ProblemKind};
+use crate::process::problems::{Problem, ProblemKind};
 use crate::values::text;
 
 /// How often the ConfigMap is read.

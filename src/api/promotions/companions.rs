@@ -10,11 +10,11 @@ use uuid::Uuid;
 
 use super::plan::PromotionPlan;
 use crate::http::error::{HttpError, blocking_http};
-use crate::http::view::{Handout, Item, Purpose, Repository};
-use crate::image::{Companion, Merged, merged};
 use crate::node::Node;
-use crate::oci::content;
-use crate::oci::manifests::{self, Origin};
+use crate::registry::image::{Companion, Merged, merged};
+use crate::registry::oci::content;
+use crate::registry::oci::manifests::{self, Origin};
+use crate::registry::view::{Handout, Item, Purpose, Repository};
 
 /// The changes for all images of a promotion.
 #[derive(Default)]

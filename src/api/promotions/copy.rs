@@ -10,8 +10,8 @@ use uuid::Uuid;
 use super::plan::{PromotionPlan, PromotionRoute};
 use crate::http::error::HttpError;
 use crate::node::Node;
-use crate::oci::content;
-use crate::oci::manifests::{self, Origin};
+use crate::registry::oci::content;
+use crate::registry::oci::manifests::{self, Origin};
 
 /// How many blobs are added at a time.
 const AT_ONCE: usize = 8;

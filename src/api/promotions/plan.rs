@@ -14,11 +14,11 @@ use crate::api::image_names::{NamedImage, denied};
 use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::header;
-use crate::http::view::{Grant, Handout, Item, Purpose, Repository, View};
-use crate::image::{Gap, ImageGraph, Manifest, Pointer, may_configure_container};
 use crate::node::Node;
-use crate::oci::content;
-use crate::oci::extract::Reference;
+use crate::registry::image::{Gap, ImageGraph, Manifest, Pointer, may_configure_container};
+use crate::registry::oci::content;
+use crate::registry::oci::extract::Reference;
+use crate::registry::view::{Grant, Handout, Item, Purpose, Repository, View};
 use crate::values::name;
 
 /// The most manifests of an image with its attachments.

@@ -9,10 +9,10 @@ use bytesize::ByteSize;
 use rustix::process::{Resource, getrlimit};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::config::{Auth, Config, LEFT_OUT, Loaded, Origin};
-use crate::health::of_node::certificate_name;
 use crate::http::certificate::{CertificateSource, PortCertificate};
-use crate::secret::ClusterSecret;
+use crate::node::health::of_node::certificate_name;
+use crate::peers::secret::ClusterSecret;
+use crate::process::config::{Auth, Config, LEFT_OUT, Loaded, Origin};
 use crate::values::pem;
 
 /// With fewer open files, a node accepts less than a thousand connections.

@@ -15,7 +15,7 @@ use super::fleet::{Fleet, READY_WITHIN};
 use super::home;
 use super::process::LocalNode;
 use crate::cli::output::{complain, say, say_lines};
-use crate::timestamp::duration;
+use crate::values::timestamp::duration;
 
 const MAX_LINE_BYTES: u64 = 64 * 1024;
 const ASK_WITHIN: Duration = Duration::from_secs(5);

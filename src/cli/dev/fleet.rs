@@ -14,7 +14,7 @@ use super::process::{LocalNode, is_free};
 use crate::api::status::ClusterStatus;
 use crate::cli;
 use crate::cli::output::{complain, complain_of, say};
-use crate::outgoing;
+use crate::process::outgoing;
 
 /// How long a node may take to report the state of the cluster.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::cli::output::{complain, path_argument};
-use crate::secret;
+use crate::peers::secret;
 
 const DEFAULT_NODES: u16 = 3;
 const DEFAULT_PORT: u16 = 5000;

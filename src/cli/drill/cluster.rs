@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::failover::{FailoverClient, Mode};
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::cli::api::Node;
-use crate::health::members::Role;
+use crate::node::health::members::Role;
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

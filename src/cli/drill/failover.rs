@@ -301,7 +301,7 @@ mod tests {
 
     fn nobody() -> FailoverClient {
         // The program does this when it starts. Another test may have done it.
-        let _ = crate::secret::crypto_provider().install_default();
+        let _ = crate::peers::secret::crypto_provider().install_default();
         // Nothing listens on these ports.
         let nodes = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:2"), ("n3", "http://127.0.0.1:3")];
         FailoverClient::new(nodes.into_iter(), &Node::default(), Mode::Members).expect("a client")

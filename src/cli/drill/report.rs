@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::cli::output::table;
-use crate::timestamp::duration;
+use crate::values::timestamp::duration;
 
 /// The maximum number of examples for each kind of problem.
 pub(super) const MAX_EXAMPLES: usize = 10;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use flotilla_raft::DocumentName;
-use flotilla_raft::follow::is_account_document;
+use flotilla_raft::second_site::is_account_document;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -20,7 +20,7 @@ use crate::cli::documents::text_at;
 use crate::documents::follow::Follow;
 use crate::documents::settings::Settings;
 use crate::documents::signer::Signer;
-use crate::follow::{FollowState, FollowStatus};
+use crate::second_site::{FollowState, FollowStatus};
 use crate::values::{path, tree};
 
 /// Say whether this site could take over now, and what differs from the other one. The exit status is 1 if anything does

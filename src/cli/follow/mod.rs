@@ -14,7 +14,7 @@ use super::image_names::if_earlier_release;
 use super::output::{say, say_answer};
 use super::{confirm, input};
 use crate::api::follows::FollowList;
-use crate::follow::{FollowState, FollowStatus, OnlyHere};
+use crate::second_site::{FollowState, FollowStatus, OnlyHere};
 use check::CheckSites;
 pub(super) use text::overview;
 use text::{NO_DOCUMENT, completeness, losses, sites, taken_over, what_is_here};

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::api::follows::FollowList;
 use crate::cli::output::{counted, table};
-use crate::follow::{FollowState, FollowStatus, OnlyHere};
-use crate::image::ShortDigest;
-use crate::reporters::followers::FollowerStatus;
-use crate::timestamp::duration;
+use crate::registry::image::ShortDigest;
+use crate::registry::other_clusters::followers::FollowerStatus;
+use crate::second_site::{FollowState, FollowStatus, OnlyHere};
+use crate::values::timestamp::duration;
 
 pub(super) const NO_DOCUMENT: &str =
     "This site does not follow another one: apply a document with `kind: follow`. To switch sites, each needs one";

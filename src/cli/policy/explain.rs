@@ -10,7 +10,7 @@ use crate::admission::explain::{
 use crate::cli::api::Query;
 use crate::cli::image_names;
 use crate::documents::image_reference::without_scheme;
-use crate::escape;
+use crate::values::escape;
 use crate::values::name::looks_like_host;
 
 const OTHER_HOST: &str = "no image here has this name. If it should, add its host to registry_names in the settings";

@@ -6,7 +6,7 @@ mod webhooks;
 
 use std::process::ExitCode;
 
-use crate::cli::{api, former};
+use crate::cli::{api, legacy};
 
 /// Explain and test image policies. Use `flotilla apply` to apply them.
 #[derive(Debug, clap::Subcommand)]
@@ -15,7 +15,7 @@ pub(super) enum PolicyCommand {
     Test(test::Test),
     Webhooks(webhooks::Webhooks),
     #[command(flatten)]
-    Former(former::Policy),
+    Former(legacy::Policy),
 }
 
 impl PolicyCommand {

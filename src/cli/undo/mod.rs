@@ -17,8 +17,8 @@ use super::output::{Format, complain, counted, say, say_answer};
 use super::{block, confirm, input};
 use crate::api::undo::UndoRequest;
 use crate::documents::block::{Block, DIGESTS_MAX};
-use crate::escape;
-use crate::undo::{PushedKind, Reversal, UndoReport};
+use crate::registry::undo::{PushedKind, Reversal, UndoReport};
+use crate::values::escape;
 
 /// Take back what one account did: its tags, deletions and signatures.
 ///

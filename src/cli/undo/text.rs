@@ -3,8 +3,8 @@
 use flotilla_storage::Digest;
 
 use crate::cli::output::{counted, table};
-use crate::image::ShortDigest;
-use crate::undo::{PushedKind, PushedManifest, UndoReport};
+use crate::registry::image::ShortDigest;
+use crate::registry::undo::{PushedKind, PushedManifest, UndoReport};
 
 /// The most rows in a list of changes, and in one of things that a person has to look at.
 const CHANGES_MAX: usize = 30;

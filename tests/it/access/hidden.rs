@@ -202,7 +202,7 @@ fn routes(images: &Images) -> Result<Vec<Route>> {
     ensure!(["/ui/rules", "/v2/{repository}/manifests/{reference}"].iter().all(|path| paths.contains(*path)));
     let parameters_in = |folder: &str| literals(&source.join(folder), "request,");
     let of_pages = &parameters_in("pages")? | &parameters_in("api/repositories.rs")?;
-    let of_distribution = &parameters_in("oci")? | &parameters_in("upstream")?;
+    let of_distribution = &parameters_in("registry/oci")? | &parameters_in("cache")?;
     ensure!(of_pages.contains("with") && of_distribution.contains("from"), "{of_pages:?} {of_distribution:?}");
 
     let mut routes = Vec::new();

@@ -5,8 +5,8 @@ use super::scenario::command;
 use crate::answer::Refusal;
 use crate::command::Command;
 use crate::command::{FirstRole, FollowAction, FollowCommand, FollowStart};
-use crate::follow::{FollowRecord, FollowRole, FollowScope, Lead, Mirrored, SavedRole, SourcePosition};
-use crate::follow_records::FollowRecords;
+use crate::second_site::{FollowRecord, FollowRole, FollowScope, Lead, Mirrored, SavedRole, SourcePosition};
+use crate::second_site_records::FollowRecords;
 use crate::state_machine::keys;
 
 /// Returns the revision.

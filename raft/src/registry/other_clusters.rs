@@ -1,0 +1,44 @@
+//! What other Kubernetes clusters have reported.
+
+use flotilla_storage::StorageError;
+
+use super::Registry;
+use crate::names::DocumentName;
+use crate::other_clusters::{ReportHead, ReportedImage};
+use crate::state_machine::keys;
+
+impl Registry {
+    /// All clusters that a document declares, even one that this release cannot read.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn report_heads(&self) -> Result<Vec<(DocumentName, ReportHead)>, StorageError> {
+        let (prefix, mut heads) = (keys::report_heads(), Vec::new());
+        self.each_row(&prefix, |key, stored| {
+            let name = keys::text_after(key, prefix.len())?;
+            heads.extend(self.scanned(key, stored)?.map(|head| (name, head)));
+            Ok(())
+        })?;
+        Ok(heads)
+    }
+
+    /// The entries in the report of a cluster.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn reported_images(&self, cluster: &DocumentName) -> Result<Vec<ReportedImage>, StorageError> {
+        let mut entries = Vec::new();
+        for bucket in 0..=u8::MAX {
+            entries.extend(self.row::<Vec<ReportedImage>>(&keys::reported(cluster, bucket))?.into_iter().flatten());
+        }
+        Ok(entries)
+    }
+
+    /// The revision at which all clusters were last asked for a report; 0 if never.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub fn reports_requested(&self) -> Result<u64, StorageError> {
+        Ok(self.row(&keys::reports_requested())?.unwrap_or(0))
+    }
+}

@@ -1,0 +1,212 @@
+//! The record of one request, and its line in the audit log.
+
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A request to the client port.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct AuditRecord<'a> {
+    /// When the request ended, in RFC 3339 format.
+    pub(crate) time: Cow<'a, str>,
+    /// The name of the node.
+    pub(crate) node: Cow<'a, str>,
+    pub(crate) request_id: Cow<'a, str>,
+    /// `user:NAME`, `robot:NAME`, `serviceaccount:NAMESPACE/NAME`, `operator` or `anonymous`.
+    pub(crate) who: Cow<'a, str>,
+    /// The groups of the client.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub(crate) groups: Cow<'a, [String]>,
+    /// `password`, `robot token`, `id token`, `access token` or `cluster secret`; null for an anonymous client.
+    pub(crate) authenticated_by: Option<Cow<'a, str>>,
+    /// The user that the client wanted to be, if it exists. The password may have been wrong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) login: Option<Cow<'a, str>>,
+    /// The address of the client.
+    pub(crate) address: Cow<'a, str>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) user_agent: Option<Cow<'a, str>>,
+    pub(crate) method: Cow<'a, str>,
+    pub(crate) path: Cow<'a, str>,
+    pub(crate) repository: Option<Cow<'a, str>>,
+    /// The tags that were read or changed.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub(crate) tags: Cow<'a, [String]>,
+    /// The tags that a transaction or rollback was for, such as `team/app:v1`, or the repository from which a blob was to be
+    /// mounted.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub(crate) also: Cow<'a, [String]>,
+    /// The digest of the manifest or blob.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) digest: Option<Cow<'a, str>>,
+    /// The first twelve digits of each manifest that was read outside of a pull. A search only returns those that it was for.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub(crate) manifests: Cow<'a, [String]>,
+    /// Why the request was allowed: `rules[2]`, `admins`, `operator` or `kubernetes`; null if it was refused or needs no
+    /// permission.
+    pub(crate) allowed_by: Option<Cow<'a, str>>,
+    pub(crate) status: u16,
+    pub(crate) received_bytes: u64,
+    pub(crate) sent_bytes: u64,
+    pub(crate) duration_ms: u64,
+    /// The revision of the change, or of the data that was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) revision: Option<u64>,
+    /// How long ago the node last reached a majority, in seconds, if it could not. Its accounts and access rules may be as
+    /// old as that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) quorum_lost_s: Option<u64>,
+    /// How many records before this one could not be written.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) lost: u64,
+}
+
+impl AuditRecord<'_> {
+    /// Whether a manifest or blob was sent, received or asked for.
+    pub(crate) fn is_about(&self, digest: &str) -> bool {
+        self.digest.as_deref() == Some(digest)
+            || self.path.ends_with(digest)
+            || self.manifests.iter().any(|manifest| manifest == abbreviated(digest))
+    }
+
+    /// The path for a table: of a digest at its end, only the first twelve digits.
+    pub(crate) fn short_path(&self) -> String {
+        match self.path.rsplit_once(':') {
+            Some((start, digits)) if digits.len() >= 64 => format!("{start}:{digits:.12}…"),
+            _ => self.path.to_string(),
+        }
+    }
+}
+
+/// The first twelve digits of a digest. An export has up to a thousand manifests on a page.
+pub(crate) fn abbreviated(digest: &str) -> &str {
+    let digits = digest.split_once(':').map_or(digest, |(_, digits)| digits);
+    digits.get(..12).unwrap_or(digits)
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// Complete lines, and their number.
+#[derive(Default)]
+pub(super) struct Lines {
+    pub(super) text: Vec<u8>,
+    pub(super) number: u64,
+}
+
+impl Lines {
+    /// Adds a record as JSON. `serde_json` takes several times as long, which clients that pull small blobs would notice, so
+    /// it only writes records with characters that need escapes.
+    pub(super) fn push(&mut self, record: &AuditRecord<'_>) {
+        let AuditRecord { time, node, request_id, who, groups, authenticated_by, login, address, user_agent, .. } =
+            record;
+        let AuditRecord { method, path, repository, tags, also, digest, manifests, allowed_by, .. } = record;
+        let AuditRecord { status, received_bytes, sent_bytes, duration_ms, revision, quorum_lost_s, lost, .. } = record;
+        let texts = [
+            ("{\"time\":\"", Some(time)),
+            (",\"node\":\"", Some(node)),
+            (",\"request_id\":\"", Some(request_id)),
+            (",\"who\":\"", Some(who)),
+            (",\"address\":\"", Some(address)),
+            (",\"method\":\"", Some(method)),
+            (",\"path\":\"", Some(path)),
+            (",\"authenticated_by\":\"", authenticated_by.as_ref()),
+            (",\"login\":\"", login.as_ref()),
+            (",\"user_agent\":\"", user_agent.as_ref()),
+            (",\"repository\":\"", repository.as_ref()),
+            (",\"digest\":\"", digest.as_ref()),
+            (",\"allowed_by\":\"", allowed_by.as_ref()),
+        ];
+        let lists =
+            [(",\"groups\":[", groups), (",\"tags\":[", tags), (",\"also\":[", also), (",\"manifests\":[", manifests)];
+        let (start, mut quotes) = (self.text.len(), 0);
+        for (name, value) in texts {
+            if let Some(value) = value {
+                self.text.extend_from_slice(name.as_bytes());
+                self.text.extend_from_slice(value.as_bytes());
+                self.text.push(b'"');
+                quotes += 4;
+            }
+        }
+        for (name, list) in lists.iter().filter(|(_, list)| !list.is_empty()) {
+            self.text.extend_from_slice(name.as_bytes());
+            for (number, value) in list.iter().enumerate() {
+                self.text.extend_from_slice(if number == 0 { "\"" } else { ",\"" }.as_bytes());
+                self.text.extend_from_slice(value.as_bytes());
+                self.text.push(b'"');
+            }
+            self.text.push(b']');
+            quotes += 2 + 2 * list.len();
+        }
+        if needs_escapes(&self.text[start..], quotes) {
+            self.text.truncate(start);
+            let json = serde_json::to_string(record).expect("a record is always JSON");
+            self.text.extend_from_slice(crate::values::escape::line(&json).as_bytes());
+        } else {
+            for (name, number) in [
+                (",\"status\":", Some(u64::from(*status))),
+                (",\"received_bytes\":", Some(*received_bytes)),
+                (",\"sent_bytes\":", Some(*sent_bytes)),
+                (",\"duration_ms\":", Some(*duration_ms)),
+                (",\"revision\":", *revision),
+                (",\"quorum_lost_s\":", *quorum_lost_s),
+                (",\"lost\":", Some(*lost).filter(|lost| *lost > 0)),
+            ] {
+                if let Some(number) = number {
+                    self.text.extend_from_slice(name.as_bytes());
+                    self.text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+                }
+            }
+            self.text.push(b'}');
+        }
+        self.text.push(b'\n');
+        self.number += 1;
+    }
+}
+
+/// Whether texts that were added between `quotes` quotes may contain characters to escape. Looks at every byte, in
+/// pieces whose quotes a `u8` can count, because the compiler vectorizes that.
+fn needs_escapes(added: &[u8], quotes: usize) -> bool {
+    let (mut found, mut is_odd) = (0, false);
+    for piece in added.chunks(128) {
+        let mut in_piece = 0u8;
+        for byte in piece {
+            in_piece += u8::from(*byte == b'"');
+            is_odd |= (*byte < b' ') | (*byte > b'~') | (*byte == b'\\');
+        }
+        found += usize::from(in_piece);
+    }
+    is_odd || found != quotes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_has_nothing_that_a_terminal_would_obey() {
+        let mut lines = Lines::default();
+        lines.push(&AuditRecord { user_agent: Some("a\u{202e}\u{9b}ü".into()), ..AuditRecord::default() });
+        assert!(String::from_utf8_lossy(&lines.text).contains(r"a\u202e\u009bü"));
+    }
+
+    #[test]
+    fn a_line_has_everything_that_the_record_has() {
+        let odd = "a \"quoted\"\\\n\u{1}ü";
+        let texts = serde_json::json!({
+            "time": "t", "node": odd, "request_id": "r", "who": odd, "groups": [odd, "b"], "authenticated_by": "a",
+            "login": odd, "address": "::1", "user_agent": odd, "method": "GET", "path": odd, "repository": "team/app",
+            "tags": ["v1"], "also": [odd], "digest": "d", "manifests": ["m"], "allowed_by": "admins", "status": 200, "received_bytes": 1,
+            "sent_bytes": u64::MAX, "duration_ms": 2, "revision": 3, "quorum_lost_s": 4, "lost": 5,
+        });
+        let record: AuditRecord<'static> = serde_json::from_value(texts.clone()).expect("a record");
+        let mut lines = Lines::default();
+        lines.push(&record);
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&lines.text).expect("JSON"), texts);
+        lines.text.clear();
+        lines.push(&AuditRecord::default());
+        assert_eq!(serde_json::from_slice::<AuditRecord>(&lines.text).expect("a record"), AuditRecord::default());
+    }
+}

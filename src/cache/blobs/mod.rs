@@ -1,0 +1,117 @@
+//! The path of a blob that is not in its repository yet.
+//!
+//! ```text
+//! upstream ──► first node ──► other nodes      each writes a file that grows: its arrival
+//!                  │               │
+//!               clients         clients        each reads the arrival of its node
+//! ```
+//!
+//! - **Who waits:** clients ([`respond`]) and other nodes only read an [`arrival`]. A node has one for each blob, which one
+//!   task fills: the [`download`]. The last byte is held back until the digest has been verified. A range that
+//!   is far [`ahead`] of it comes from the upstream meanwhile.
+//! - **Who fetches:** the first reachable node in the placement order of the digest asks the upstream, and all others ask
+//!   that node ([`source`]). A node that reads from another one refuses such requests, so nodes never wait in a circle.
+//! - **If a node dies**, each download asks the next node for the rest, at the byte that it has reached ([`attempts`]). Its
+//!   clients only notice a pause.
+//! - **Who stores it:** the node that asked the upstream names the blob in the log. If it does not, the others do ([`keep`]).
+
+mod ahead;
+mod arrival;
+mod attempts;
+mod download;
+mod keep;
+mod respond;
+mod source;
+
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use flotilla_raft::WholeState as _;
+use flotilla_raft::actor;
+use flotilla_storage::{Digest, StorageError};
+use tokio::sync::watch;
+
+use crate::cache::client::RemoteError;
+use crate::cache::{Cached, Fetcher};
+use crate::process::request_id;
+pub(super) use arrival::Arrival;
+use arrival::Progress;
+
+/// The most blobs that are fetched at a time.
+const ARRIVALS_MAX: usize = 200;
+
+/// How many of these may come from one upstream. A slow one must not block the others.
+const ARRIVALS_EACH: usize = 60;
+
+/// The pause before the next attempt.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The task that fills an arrival.
+struct BlobDownload {
+    fetcher: Fetcher,
+    cached: Cached,
+    digest: Digest,
+    /// Whether another node relies on this one to ask the upstream.
+    for_peer: bool,
+    progress: watch::Sender<Progress>,
+}
+
+/// Why a download was interrupted.
+struct Interrupted {
+    problem: RemoteError,
+    /// Whether another attempt would have the same result.
+    is_final: bool,
+}
+
+impl From<RemoteError> for Interrupted {
+    fn from(problem: RemoteError) -> Self {
+        Self { is_final: problem.is_final(), problem }
+    }
+}
+
+impl From<StorageError> for Interrupted {
+    fn from(error: StorageError) -> Self {
+        RemoteError::from(error).into()
+    }
+}
+
+impl Fetcher {
+    /// Whether the repository has a blob that some node can still read.
+    async fn has(&self, cached: &Cached, digest: &Digest) -> Result<bool, StorageError> {
+        let is_linked = self.0.consensus.registry().link(&cached.repository, digest)?.is_some();
+        Ok(is_linked && self.0.blobs.is_available(digest).await?)
+    }
+
+    /// Fetches a blob unless it is here, and waits until it is stored, if there is room.
+    pub(super) async fn keep_blob(&self, cached: &Cached, digest: Digest) -> Result<(), RemoteError> {
+        if self.has(cached, &digest).await? { Ok(()) } else { self.arrival(cached, digest, false)?.end().await }
+    }
+
+    /// Begins to fetch a blob, unless that has already begun. `for_peer`: another node relies on this one to ask the
+    /// upstream.
+    pub(super) fn arrival(&self, cached: &Cached, digest: Digest, for_peer: bool) -> Result<Arrival, RemoteError> {
+        let registry: Arc<str> = cached.upstream.registry().into();
+        let mut arrivals = self.0.arrivals.lock();
+        let of_upstream = || arrivals.values().filter(|arrival| arrival.registry == registry);
+        let is_full = arrivals.len() >= ARRIVALS_MAX
+            || of_upstream().count() >= ARRIVALS_MAX - ARRIVALS_EACH
+            || of_upstream().filter(|arrival| !arrival.is_relayed()).count() >= ARRIVALS_EACH;
+        match arrivals.entry((cached.repository.clone(), digest)) {
+            Entry::Occupied(known) => Ok(known.get().clone()),
+            Entry::Vacant(_) if is_full => Err(RemoteError::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                "too many blobs are being fetched; try again later",
+            )),
+            Entry::Vacant(free) => {
+                let (progress, arrival) = Arrival::begin(registry, for_peer);
+                let download =
+                    BlobDownload { fetcher: self.clone(), cached: cached.clone(), digest, for_peer, progress };
+                // It continues if all clients disconnect.
+                tokio::spawn(request_id::keep(actor::on_behalf_of(cached.actor(), download.run())));
+                Ok(free.insert(arrival).clone())
+            }
+        }
+    }
+}

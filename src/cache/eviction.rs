@@ -1,0 +1,310 @@
+//! Makes room for fetched images where a quota is reached: those that were pulled longest ago are deleted first. They can
+//! be fetched again.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+use flotilla_raft::rules::Quota;
+use flotilla_raft::{Answer, Command, Outcome, RepositoryName, WholeState as _, actor, level};
+use flotilla_storage::{Digest, StorageError};
+use uuid::Uuid;
+
+use super::{Cached, Fetcher, UPSTREAM_ACTOR};
+use crate::process::blocking::blocking;
+use crate::registry::image::ImageGraph;
+use crate::registry::maintenance::{EVICTION_ACTOR, InUse};
+
+/// How many repositories, tags and manifests are read at a time.
+const PAGE: usize = 500;
+
+/// The most images that are found at a time. If their space is not enough, the repositories are read again.
+const FOUND_MAX: usize = 1000;
+
+/// This part of a quota is freed at least, so that not every pull has to look for images.
+const FREED_PART: u64 = 20;
+
+/// How long to wait until this node has applied an eviction.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long a quota counts as full after nothing could be deleted.
+const FULL_FOR: Duration = Duration::from_secs(10);
+
+/// The same if each attempt lists all pods and workloads in Kubernetes.
+const FULL_FOR_IN_KUBERNETES: Duration = Duration::from_secs(60);
+
+/// How long a pull waits for that list. After that, it is served without being stored, and room is made for the next one.
+const LISTED_WITHIN: Duration = Duration::from_secs(3);
+
+/// The quotas for which nothing could be deleted, and when.
+pub(super) type Full = HashMap<String, Instant>;
+
+/// What a repository needs room for.
+#[derive(Clone)]
+struct Shortage {
+    quota: Quota,
+    repository: RepositoryName,
+    /// A manifest or blob, and its size in bytes.
+    needed: Digest,
+    size: u64,
+}
+
+type Images = HashSet<(RepositoryName, Digest)>;
+
+/// An image that can be deleted. The one that was pulled last is the greatest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Unneeded {
+    used_ms: u64,
+    repository: RepositoryName,
+    digest: Digest,
+}
+
+impl Fetcher {
+    /// Whether an image of this size in bytes fits into the quotas of its repository if nothing else is there.
+    pub(super) fn could_hold(&self, cached: &Cached, size: u64) -> bool {
+        self.0.consensus.rules().quotas(&cached.repository).all(|quota| size <= quota.bytes)
+    }
+
+    /// Makes sure that a repository may hold `size` bytes more, for the manifest or blob `needed`. Returns whether that is
+    /// possible.
+    pub(super) async fn make_room(&self, cached: &Cached, needed: &Digest, size: u64) -> Result<bool, StorageError> {
+        let (registry, rules) = (self.0.consensus.registry(), self.0.consensus.rules());
+        let mut quotas: Vec<_> = rules.quotas(&cached.repository).collect();
+        // Whatever is deleted for a narrow quota also makes room in the others.
+        quotas.sort_by_key(|quota| Reverse(quota.repositories.len()));
+        let full_for = if self.0.upkeep.asks_kubernetes() { FULL_FOR_IN_KUBERNETES } else { FULL_FOR };
+        for quota in quotas {
+            let shortage =
+                Shortage { quota: quota.clone(), repository: cached.repository.clone(), needed: *needed, size };
+            if !self.lacks(&shortage, size)? {
+                continue;
+            }
+            let mut full = self.0.full.lock().await;
+            full.retain(|_, since| since.elapsed() < full_for);
+            let may_evict = !full.contains_key(&quota.repositories) && self.0.consensus.level() >= level::EVICTION;
+            if may_evict && !self.evict_for(&shortage).await? {
+                tokio::spawn(self.clone().evict_later(shortage.clone()));
+            }
+            if self.lacks(&shortage, size)? {
+                // The first time stays. Otherwise, frequent pulls would put off the next attempt for ever.
+                full.entry(quota.repositories.clone()).or_insert_with(Instant::now);
+                // The state machine decides whether the blob belongs to a signature.
+                return registry.has_room_for_signature(&rules, &cached.repository, size);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether `size` bytes more would exceed the quota.
+    fn lacks(&self, Shortage { quota, repository, .. }: &Shortage, size: u64) -> Result<bool, StorageError> {
+        Ok(self.0.consensus.registry().used_bytes(quota, repository)?.saturating_add(size) > quota.bytes)
+    }
+
+    /// Deletes images until there is room, if that is possible. Returns false if Kubernetes takes too long to say what runs.
+    async fn evict_for(&self, shortage: &Shortage) -> Result<bool, StorageError> {
+        let (Shortage { quota, repository, needed, size }, upkeep) = (shortage, &self.0.upkeep);
+        let patience = if upkeep.asks_kubernetes() { LISTED_WITHIN } else { Duration::MAX };
+        let (wanted, mut is_useful) = ((quota.bytes / FREED_PART).max(*size), true);
+        while is_useful && self.lacks(shortage, wanted)? {
+            is_useful = false;
+            let Ok(in_use) = tokio::time::timeout(patience, self.in_use()).await else { return Ok(false) };
+            let Some(in_use) = in_use else { break };
+            let (images, bytes) = self.unneeded(quota.clone(), *needed, in_use).await?;
+            let used = self.0.consensus.registry().used_bytes(quota, repository)?;
+            // They would be deleted in vain.
+            if images.len() < FOUND_MAX && used.saturating_add(*size) > quota.bytes.saturating_add(bytes) {
+                break;
+            }
+            for image in images {
+                if !self.lacks(shortage, wanted)? {
+                    break;
+                }
+                is_useful |= self.evict(image).await;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Makes room once Kubernetes has said what runs. No pull waits in the meantime.
+    async fn evict_later(self, shortage: Shortage) {
+        if self.in_use().await.is_none() {
+            return;
+        }
+        let mut full = self.0.full.lock().await;
+        match self.evict_for(&shortage).await.and_then(|_| self.lacks(&shortage, shortage.size)) {
+            Ok(true) => drop(full.insert(shortage.quota.repositories, Instant::now())),
+            Ok(false) => drop(full.remove(&shortage.quota.repositories)),
+            Err(error) => tracing::warn!(%error, "cannot make room for images of other registries"),
+        }
+    }
+
+    /// `None` if it is not known what runs, so that nothing may be deleted.
+    async fn in_use(&self) -> Option<InUse> {
+        let in_use = self.0.upkeep.recently_in_use().await;
+        in_use.inspect_err(|error| tracing::warn!(%error, "cannot make room for images of other registries")).ok()
+    }
+
+    /// The fetched images below a quota that were pulled longest ago, oldest first, and their size in bytes. Leaves out those
+    /// that are or may be in use or have an immutable tag or one that somebody set, and those that need `needed`.
+    async fn unneeded(
+        &self,
+        quota: Quota,
+        needed: Digest,
+        in_use: InUse,
+    ) -> Result<(Vec<Unneeded>, u64), StorageError> {
+        let fetcher = self.clone();
+        blocking(move || {
+            let registry = fetcher.0.consensus.registry();
+            let (mut oldest, mut last) = (BinaryHeap::new(), None::<RepositoryName>);
+            let (mut kept, mut indexes) = (in_use.manifests(registry)?, HashMap::new());
+            loop {
+                let page = registry.repositories(last.as_ref().map(RepositoryName::as_str), PAGE)?;
+                for repository in page.iter().filter(|repository| quota.covers(repository)) {
+                    if fetcher.cached(repository)?.is_some() {
+                        fetcher.keep_tagged(repository, &mut kept)?;
+                        let evidence = ImageGraph::new(registry, repository).whole(fetcher.blocked_in(repository)?)?;
+                        kept.extend(evidence.into_iter().map(|digest| (repository.clone(), digest)));
+                        fetcher.each_unneeded(repository, &needed, &kept, &mut indexes, |image| {
+                            oldest.push(image);
+                            if oldest.len() > FOUND_MAX {
+                                oldest.pop();
+                            }
+                        })?;
+                    }
+                }
+                last = page.into_iter().next_back();
+                if last.is_none() {
+                    break;
+                }
+            }
+            let mut oldest = oldest.into_vec();
+            for image in &mut oldest {
+                let of_index = indexes.get(&(image.repository.clone(), image.digest)).copied().unwrap_or_default();
+                image.used_ms = image.used_ms.max(of_index);
+            }
+            oldest.retain(|image| !in_use.may_miss(image.used_ms));
+            oldest.sort();
+            let bytes = fetcher.bytes_of(&oldest)?;
+            Ok((oldest, bytes))
+        })
+        .await?
+    }
+
+    /// The size of everything that these images name, in bytes.
+    fn bytes_of(&self, images: &[Unneeded]) -> Result<u64, StorageError> {
+        let (registry, mut blobs) = (self.0.consensus.registry(), HashMap::new());
+        for Unneeded { repository, digest, .. } in images {
+            let Some(record) = registry.manifest(repository, digest)? else { continue };
+            blobs.insert((repository, *digest), record.size);
+            let named = registry.blobs_of(repository, &record)?;
+            blobs.extend(named.into_iter().map(|(digest, size)| ((repository, digest), size)));
+        }
+        Ok(blobs.into_values().fold(0, u64::saturating_add))
+    }
+
+    /// Adds the images with an immutable tag or one that somebody set here, and the signatures of images that are here, each
+    /// with everything that belongs to it.
+    fn keep_tagged(&self, repository: &RepositoryName, kept: &mut Images) -> Result<(), StorageError> {
+        let (registry, rules) = (self.0.consensus.registry(), self.0.consensus.rules());
+        let mut last = None;
+        loop {
+            let page = registry.tag_records(repository, last.as_ref(), PAGE)?;
+            for (tag, record) in &page {
+                let is_set = !record.actor.starts_with(UPSTREAM_ACTOR) || rules.immutable(repository, tag).is_some();
+                if !is_set && !self.has_subject(repository, tag.companion_of())? {
+                    continue;
+                }
+                let whole = ImageGraph::new(registry, repository).whole([record.digest])?;
+                kept.extend(whole.into_iter().map(|digest| (repository.clone(), digest)));
+            }
+            last = page.into_iter().next_back().map(|(tag, _)| tag);
+            if last.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The manifests of a repository that are blocked, or contain one that is.
+    fn blocked_in(&self, repository: &RepositoryName) -> Result<Vec<Digest>, StorageError> {
+        let (registry, mut blocked, mut last) = (self.0.consensus.registry(), Vec::new(), None);
+        if registry.kind_revision("block")? == 0 {
+            return Ok(blocked);
+        }
+        loop {
+            let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;
+            last = page.last().map(|(digest, _)| *digest);
+            for (digest, _) in page {
+                blocked.extend(ImageGraph::new(registry, repository).has_blocked(digest)?.then_some(digest));
+            }
+            if last.is_none() {
+                return Ok(blocked);
+            }
+        }
+    }
+
+    /// Calls `each` for every fetched image that can be deleted. A client that uses an index also uses its images, so
+    /// `indexes` gets the time for each of these.
+    fn each_unneeded(
+        &self,
+        repository: &RepositoryName,
+        needed: &Digest,
+        kept: &Images,
+        indexes: &mut HashMap<(RepositoryName, Digest), u64>,
+        mut each: impl FnMut(Unneeded),
+    ) -> Result<(), StorageError> {
+        let (registry, mut last) = (self.0.consensus.registry(), None);
+        let images = ImageGraph::new(registry, repository);
+        loop {
+            let page = registry.manifests_at(repository, u64::MAX, last.as_ref(), PAGE)?;
+            for (digest, record) in &page {
+                let Some(record) = record else { continue };
+                let recorded_ms = registry.pulled_ms(repository, digest)?.unwrap_or_default();
+                let used_ms = self.used_ms(repository, digest).max(recorded_ms).max(record.time_ms);
+                let below = if record.manifests.is_empty() { Vec::new() } else { images.digests(*digest)? };
+                for child in below {
+                    let latest = indexes.entry((repository.clone(), child)).or_default();
+                    *latest = used_ms.max(*latest);
+                }
+                let is_kept = kept.contains(&(repository.clone(), *digest)) || record.blobs.contains(needed);
+                // An attachment is evicted after its image.
+                if is_kept || self.has_subject(repository, images.subject_of(digest)?)? {
+                    continue;
+                }
+                // Somebody may have pushed it before the repository belonged to an upstream.
+                if registry.is_fetched(repository, digest)? {
+                    each(Unneeded { used_ms, repository: repository.clone(), digest: *digest });
+                }
+            }
+            last = page.last().map(|(digest, _)| *digest);
+            if last.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns whether the image was deleted.
+    async fn evict(&self, Unneeded { repository, digest, .. }: Unneeded) -> bool {
+        let consensus = &self.0.consensus;
+        loop {
+            let command = Command::EvictManifest { repository: repository.clone(), digest };
+            let evicted = consensus.propose(Uuid::new_v4(), command);
+            match actor::on_behalf_of(EVICTION_ACTOR.into(), evicted).await {
+                Ok(Answer { result: Ok(Outcome::Unfinished), .. }) => {}
+                Ok(Answer { result: Ok(_), revision }) => {
+                    tracing::info!(%repository, %digest, "deleted an image of another registry to make room");
+                    // The size that this node sees must be the new one.
+                    consensus.wait_applied(revision, APPLIED_WITHIN).await;
+                    return true;
+                }
+                Ok(Answer { result: Err(refusal), .. }) => {
+                    tracing::debug!(%repository, %digest, %refusal, "an image of another registry stays");
+                    return false;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot make room for images of other registries");
+                    return false;
+                }
+            }
+        }
+    }
+}

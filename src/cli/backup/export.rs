@@ -1,0 +1,414 @@
+//! `flotilla export`: writes all images at one revision.
+
+mod blobs;
+mod images;
+
+use std::collections::{BTreeMap, HashSet};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use bytesize::ByteSize;
+use flotilla_raft::rules::glob;
+use flotilla_storage::{Algorithm, Digest};
+use futures::{future, stream};
+use reqwest::{Method, StatusCode};
+
+use super::layout::{
+    BLOB, BLOCKED_TAGS, BLOCKS, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE, ENDED, EXPORTS, INDEX, Index, LOST,
+    LOST_MANIFESTS, OCI_INDEX, PART, REVISION, ROLES,
+};
+use super::list::ListExports;
+use super::prune::{Prune, prune};
+use super::store::Archive;
+use super::verify::Verify;
+use crate::api::blocks::BlockedTags;
+use crate::api::status::ClusterStatus;
+use crate::cli::api::{self, Failure, Node};
+use crate::cli::documents;
+use crate::cli::input;
+use crate::cli::output::{Format, complain, counted, say};
+use crate::documents::block::Block;
+use crate::documents::revocations::NO_REVOCATIONS;
+use crate::second_site::saved::SiteRoles;
+use crate::values::timestamp::{now, rfc3339};
+use images::{ALL, Contents, Listing, ManifestTarget};
+
+/// The exit status if the registry has lost a part of its images. The Helm chart does not repeat such an export.
+const EXIT_INCOMPLETE: u8 = 3;
+
+/// How often an export starts again because images were deleted in the meantime.
+const ATTEMPTS: usize = 5;
+
+/// Write all images at one revision to a directory or an S3 bucket
+///
+/// Only images that you may pull are exported. Pushes continue in the meantime. A later export to
+/// the same archive only writes what is new, and an interrupted one continues. The archive is an
+/// OCI image layout, so other tools can read it:
+///
+///   skopeo copy oci:ARCHIVE:team/app:v1 docker://…
+///
+/// For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, unless it is Amazon's,
+/// AWS_ENDPOINT_URL.
+///
+/// Exit status: 0 if the export is complete, 3 if the registry has lost some images, 1 or 4 if it failed.
+#[derive(Debug, clap::Args)]
+#[command(verbatim_doc_comment, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(in crate::cli) struct Export {
+    #[command(subcommand)]
+    command: Option<ExportCommand>,
+
+    /// A directory, or s3://BUCKET/PREFIX
+    #[arg(value_name = "ARCHIVE", required = true)]
+    archive: Option<String>,
+
+    /// Leave out blobs and manifests that already existed at this revision, for a site that has them
+    #[arg(long, value_name = "REVISION", value_parser = input::revision)]
+    since: Option<u64>,
+
+    /// Only include repositories that match this glob, such as team/**
+    #[arg(long, value_name = "GLOB", default_value = ALL, value_parser = input::repositories)]
+    repository: String,
+
+    /// Include users with the hashes of their passwords, access rules, policies and settings
+    #[arg(long)]
+    everything: bool,
+
+    /// After the export, delete all but the newest COUNT exports, and the blobs that only the others need. An incomplete
+    /// export never takes the place of a complete one
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+
+    #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ExportCommand {
+    List(ListExports),
+    Prune(Prune),
+    Verify(Verify),
+}
+
+/// The newest export that an archive has.
+#[derive(Default)]
+struct Previous {
+    revision: u64,
+    has_images: bool,
+}
+
+/// An export whose contents are in the archive, but not yet its index.
+struct UnindexedExport {
+    listing: Listing,
+    /// The blobs that no node has.
+    lost_blobs: HashSet<Digest>,
+    /// The size of the blobs that were copied.
+    size_bytes: u64,
+}
+
+impl Export {
+    pub(in crate::cli) fn run(self) -> anyhow::Result<ExitCode> {
+        api::run(async {
+            match &self.command {
+                Some(ExportCommand::List(list)) => list.run().await.map(|()| ExitCode::SUCCESS),
+                Some(ExportCommand::Prune(prune)) => prune.run().await.map(|()| ExitCode::SUCCESS),
+                Some(ExportCommand::Verify(verify)) => verify.run().await,
+                None => self.export().await,
+            }
+        })
+    }
+
+    async fn export(&self) -> anyhow::Result<ExitCode> {
+        if self.everything {
+            // The hashes of passwords are for nobody else.
+            rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+        }
+        let archive = Archive::create(self.archive.as_deref().context("name an archive")?)?;
+        let cluster = self.cluster().await?;
+        let previous = self.previous(&archive, &cluster).await?;
+        archive.put("oci-layout", &serde_json::json!({ "imageLayoutVersion": "1.0.0" })).await?;
+        let earlier = match self.since {
+            Some(since) => Some(Listing::read(&self.node, &self.repository, Some(since), None).await?),
+            None => None,
+        };
+        for _ in 0..ATTEMPTS {
+            match self.write(&archive, &previous, earlier.as_ref()).await? {
+                Some(written) => return self.finish(&archive, written, earlier, &cluster).await,
+                None => complain("some images were deleted during the export; continuing with a later revision"),
+            }
+        }
+        bail!("images kept being deleted during the export: run it again when fewer images are being deleted")
+    }
+
+    /// The id of the cluster; empty if this user may not see it.
+    async fn cluster(&self) -> anyhow::Result<String> {
+        let answer = self.node.open(Method::GET, "/api/v1/cluster", |request| request).await?;
+        if answer.status() == StatusCode::FORBIDDEN {
+            return Ok(String::new());
+        }
+        let answer = api::succeeded(answer).await.map_err(Failure::into_error)?;
+        Ok(answer.json::<ClusterStatus>().await?.cluster_id)
+    }
+
+    /// Reads the newest export of the archive, and checks that this one may follow it.
+    async fn previous(&self, archive: &Archive, cluster: &str) -> anyhow::Result<Previous> {
+        if !archive.has(INDEX).await? {
+            return Ok(Previous::default());
+        }
+        let index: Index = archive.get(INDEX).await?;
+        let revision = index
+            .revision()
+            .with_context(|| format!("{archive} has images that are not from an export: choose another directory"))?;
+        // An import uses the newest export, which must not lack what earlier ones have.
+        match index.annotations.get(CLUSTER) {
+            Some(other) if other == cluster => {}
+            Some(other) if other.is_empty() || cluster.is_empty() => bail!(
+                "{archive} has exports by a user who may see more or less than this one: log in as that user, or choose \
+                 another directory"
+            ),
+            Some(other) => bail!("{archive} has exports of another cluster ({other}): choose another directory"),
+            // Releases before 0.8 did not record it.
+            None => {}
+        }
+        ensure!(
+            self.since.is_none() || has_images_elsewhere(archive).await?,
+            "{archive} has exports already: run this without --since, which only writes what is new, too"
+        );
+        let part = index.annotations.get(PART).filter(|part| ![ELSEWHERE, &self.repository].contains(&part.as_str()));
+        if let Some(part) = part {
+            bail!("{archive} has exports with --repository '{part}': use the same, or choose another directory");
+        }
+        ensure!(
+            self.everything || index.manifests.iter().all(|entry| entry.media_type != DOCUMENTS),
+            "{archive} has exports with --everything: use it again, or choose another directory"
+        );
+        Ok(Previous { revision, has_images: index.manifests.iter().any(Descriptor::is_manifest) })
+    }
+
+    /// Writes what the archive lacks of the current revision, except the images in `earlier`. `None` if images were deleted
+    /// in the meantime.
+    async fn write(
+        &self,
+        archive: &Archive,
+        previous: &Previous,
+        earlier: Option<&Listing>,
+    ) -> anyhow::Result<Option<UnindexedExport>> {
+        let elsewhere: Contents = earlier.into_iter().flat_map(Listing::contents).collect();
+        // A file with another size is damaged, and written again.
+        let known = archive.contents().await?;
+        let target = ManifestTarget { archive, known: &known, elsewhere: earlier };
+        // Before the images, so that a restored site never claims a later lead than that of its content.
+        let roles = match self.everything {
+            true => super::roles::fetch(&self.node).await.context("cannot read the roles of the follow documents")?,
+            false => SiteRoles::default(),
+        };
+        let mut listing = Listing::read(&self.node, &self.repository, None, Some(&target)).await?;
+        self.check_listing(archive, &listing, previous)?;
+        if listing.is_torn {
+            return Ok(None);
+        }
+        let is_needed = |blob: (Digest, u64)| !known.contains(&blob) && !elsewhere.contains(&blob);
+        let needed: Vec<_> = listing.blobs.iter().filter(|(digest, (_, size))| is_needed((**digest, *size))).collect();
+        let needed_bytes = needed.iter().map(|(_, (_, size))| size).sum();
+        let Some(lost_blobs) = blobs::copy(&self.node, archive, needed, needed_bytes).await? else { return Ok(None) };
+        if self.everything {
+            let entry = self.put_all_documents(archive, listing.revision, &roles).await?;
+            listing.manifests.extend(entry);
+        }
+        let blocks = listing.blocks.iter().cloned().collect();
+        listing.manifests.extend(self.put_with_tags(archive, BLOCKS, blocks).await?);
+        // Another command may have deleted blobs that this one relied on.
+        let present = archive.contents().await?;
+        let is_gone =
+            |one: (Digest, u64)| !present.contains(&one) && !elsewhere.contains(&one) && !lost_blobs.contains(&one.0);
+        ensure!(!listing.contents().any(is_gone), "blobs were deleted from {archive} during the export: run it again");
+        let size_bytes = needed_bytes - lost_blobs.iter().map(|blob| listing.blobs[blob].1).sum::<u64>();
+        Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes }))
+    }
+
+    /// Writes the documents of a revision, and notes the passwords and tokens that have ended, and the roles of the site.
+    async fn put_all_documents(
+        &self,
+        archive: &Archive,
+        revision: u64,
+        roles: &SiteRoles,
+    ) -> anyhow::Result<Option<Descriptor>> {
+        let mut texts = documents::texts(&self.node, None, Some(revision)).await?;
+        let ended = super::ended::fetch(&self.node).await.context("cannot read the revocations")?;
+        let mut annotations = BTreeMap::new();
+        if !ended.is_empty() {
+            annotations.insert(ENDED.to_owned(), serde_json::to_string(&ended)?);
+        }
+        if !roles.roles.is_empty() {
+            annotations.insert(ROLES.to_owned(), serde_json::to_string(roles)?);
+        }
+        if texts.is_empty() && !annotations.is_empty() {
+            texts.push(NO_REVOCATIONS.to_owned());
+        }
+        let mut entry = self.put_with_tags(archive, DOCUMENTS, texts).await?;
+        if let Some(entry) = &mut entry {
+            entry.annotations.append(&mut annotations);
+        }
+        Ok(entry)
+    }
+
+    /// Writes documents, and notes the exported tags that have named the images of the blocks among them.
+    async fn put_with_tags(
+        &self,
+        archive: &Archive,
+        media_type: &str,
+        texts: Vec<String>,
+    ) -> anyhow::Result<Option<Descriptor>> {
+        let names: HashSet<String> = texts.iter().filter_map(|text| Some(Block::parse(text).ok()?.name)).collect();
+        let mut entry = put_documents(archive, media_type, texts).await?;
+        let Some(Descriptor { annotations, .. }) = entry.as_mut().filter(|_| !names.is_empty()) else {
+            return Ok(entry);
+        };
+        // A backup without them is better than none.
+        let BlockedTags { mut blocks } = self.blocked_tags().await.unwrap_or_else(|error| {
+            complain(format_args!("warning: the tags that have named blocked images are left out: {error:#}"));
+            BlockedTags::default()
+        });
+        let wanted = glob(&self.repository).context("invalid --repository")?;
+        blocks.retain(|name, _| names.contains(name));
+        blocks.values_mut().for_each(|tags| tags.retain(|tag| wanted.is_match(tag.repository.as_str())));
+        annotations.insert(BLOCKED_TAGS.into(), serde_json::to_string(&blocks)?);
+        Ok(entry)
+    }
+
+    async fn blocked_tags(&self) -> anyhow::Result<BlockedTags> {
+        let answer =
+            self.node.open(Method::GET, "/api/v1/blocks/tags", |request| request.timeout(api::PATIENCE)).await?;
+        // Releases before 0.14 do not know them.
+        if answer.status() == StatusCode::NOT_FOUND {
+            return Ok(BlockedTags::default());
+        }
+        Ok(api::accepted(answer).await?.json().await?)
+    }
+
+    /// Checks that the images may take the place of the previous export.
+    fn check_listing(&self, archive: &Archive, listing: &Listing, previous: &Previous) -> anyhow::Result<()> {
+        ensure!(
+            listing.revision >= previous.revision,
+            "{archive} has an export of revision {}, but this cluster only knows revision {}. If it has no quorum, it lacks \
+             the newest changes: choose another directory",
+            previous.revision,
+            listing.revision
+        );
+        ensure!(!listing.manifests.is_empty() || self.repository == ALL, "no image matches {}", self.repository);
+        ensure!(
+            !listing.manifests.is_empty() || !previous.has_images,
+            "there are no images, but {archive} has some: check --url, or choose another directory"
+        );
+        Ok(())
+    }
+
+    /// Writes the indexes, after everything that they name, and deletes old exports.
+    async fn finish(
+        &self,
+        archive: &Archive,
+        UnindexedExport { listing, lost_blobs, size_bytes }: UnindexedExport,
+        earlier: Option<Listing>,
+        cluster: &str,
+    ) -> anyhow::Result<ExitCode> {
+        let (revision, blobs) = (listing.revision, listing.blobs.len() - lost_blobs.len());
+        let lost = listing.lost.iter().map(|(_, digest)| *digest).chain(lost_blobs).collect::<HashSet<_>>().len();
+        // An import changes a tag only if it points at an image of an earlier export.
+        if let Some(earlier) = earlier {
+            put_index(archive, earlier, ELSEWHERE, cluster, 0).await?;
+        }
+        put_index(archive, listing, &self.repository, cluster, lost).await?;
+        say(format_args!(
+            "Exported revision {revision} with {}; wrote {}.",
+            counted(blobs, "blob"),
+            ByteSize(size_bytes)
+        ));
+        let pruned = match self.keep {
+            Some(keep) => Some(prune(archive, keep).await?),
+            None => None,
+        };
+        self.format.report(&serde_json::json!({
+            "revision": revision,
+            "blobs": blobs,
+            "written_bytes": size_bytes,
+            "lost": lost,
+            "pruned": pruned,
+        }))?;
+        if lost == 0 {
+            return Ok(ExitCode::SUCCESS);
+        }
+        complain(format_args!("{} could not be read, so some images are incomplete", counted(lost, "blob")));
+        Ok(ExitCode::from(EXIT_INCOMPLETE))
+    }
+}
+
+/// Writes the index of an export. `lost` is the number of blobs and manifests that could not be read.
+async fn put_index(archive: &Archive, listing: Listing, part: &str, cluster: &str, lost: usize) -> anyhow::Result<()> {
+    let time = rfc3339(now().as_millis() as u64);
+    // Both may be written within a millisecond.
+    let suffix = if part == ELSEWHERE { "-elsewhere" } else { "" };
+    let file = format!("{EXPORTS}/{}{suffix}.json", time.replace(['-', ':'], ""));
+    let mut annotations = BTreeMap::from([
+        (CREATED.into(), time),
+        (REVISION.into(), listing.revision.to_string()),
+        (PART.into(), part.to_owned()),
+        (CLUSTER.into(), cluster.to_owned()),
+        (LOST.into(), lost.to_string()),
+    ]);
+    if !listing.lost.is_empty() {
+        let names: Vec<_> = listing.lost.iter().map(|(repository, digest)| format!("{repository}@{digest}")).collect();
+        annotations.insert(LOST_MANIFESTS.into(), names.join(","));
+    }
+    let mut manifests = listing.manifests;
+    if part == ELSEWHERE {
+        // The manifests that name them are elsewhere, too.
+        manifests.extend(listing.blobs.into_iter().map(|(digest, (_, size))| Descriptor {
+            media_type: BLOB.into(),
+            digest,
+            size,
+            annotations: BTreeMap::new(),
+        }));
+    }
+    let index = Index { schema_version: 2, media_type: OCI_INDEX.into(), manifests, annotations };
+    if part == ELSEWHERE {
+        return archive.put(&file, &index).await;
+    }
+    // Another export may have finished in the meantime.
+    if archive.has(INDEX).await? {
+        let newest: Index = archive.get(INDEX).await?;
+        let newest = newest.revision().unwrap_or(0);
+        ensure!(
+            newest <= listing.revision,
+            "another export has written revision {newest} to {archive} in the meantime, so this one (revision {}) is not \
+             needed",
+            listing.revision
+        );
+    }
+    archive.put(&file, &index).await?;
+    archive.put(INDEX, &index).await
+}
+
+/// Whether the archive was begun with --since, so that it only lists some images.
+async fn has_images_elsewhere(archive: &Archive) -> anyhow::Result<bool> {
+    for export in archive.list(EXPORTS).await? {
+        let index: Index = archive.get(export.location.as_ref()).await?;
+        if index.is_elsewhere() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Writes documents as one blob; `None` if there are none.
+async fn put_documents(archive: &Archive, media_type: &str, texts: Vec<String>) -> anyhow::Result<Option<Descriptor>> {
+    if texts.is_empty() {
+        return Ok(None);
+    }
+    let text = Bytes::from(crate::documents::join(texts));
+    let (digest, size) = (Digest::of(Algorithm::Sha256, &text), text.len() as u64);
+    archive.put_blob(&digest, size, stream::once(future::ready(Ok(text)))).await.map_err(Failure::into_error)?;
+    Ok(Some(Descriptor { media_type: media_type.into(), digest, size, annotations: BTreeMap::new() }))
+}

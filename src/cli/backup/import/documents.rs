@@ -1,0 +1,177 @@
+//! Applies the documents of an archive. Blocks are only ever widened, because those in force may be newer.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_raft::rules::glob;
+use flotilla_storage::planted::Bug;
+use flotilla_storage::{Algorithm, Digest};
+use reqwest::{Method, RequestBuilder};
+
+use super::options::Import;
+use crate::api::blocks::BlockedTags;
+use crate::api::documents::DocumentChanges;
+use crate::cli::api::Failure;
+use crate::cli::backup::layout::{BLOCKED_TAGS, Descriptor, Destination};
+use crate::cli::backup::store::Archive;
+use crate::cli::backup::{ended, roles};
+use crate::cli::block;
+use crate::cli::documents::{reviving, tell_warnings};
+use crate::cli::output::{complain, counted, say};
+use crate::documents::account::is_account;
+use crate::documents::block::{Block, DIGESTS_MAX};
+use crate::documents::former_tag::FormerTag;
+use crate::documents::{join, parse_stored, split};
+
+impl Import {
+    /// Applies the blocks of some images before these arrive, so that they can never be pulled.
+    ///
+    /// # Errors
+    /// A block cannot be read or applied.
+    pub(super) async fn apply_blocks(
+        &self,
+        archive: &Archive,
+        entry: &Descriptor,
+        images: &[(Destination, Descriptor)],
+    ) -> anyhow::Result<()> {
+        let digests: HashSet<_> = images.iter().map(|(_, image)| image.digest).collect();
+        for (_, text) in split(str::from_utf8(&archive.manifest(&entry.digest).await?)?) {
+            let block = Block::parse(&text)?;
+            if block.digests.iter().any(|digest| digests.contains(digest)) {
+                let applied = self.apply_block(&block, &text, entry).await;
+                applied.with_context(|| {
+                    format!(
+                        "nothing was imported, because {} has to be blocked first, by an administrator",
+                        block.image
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the documents in the archive, or says that there are some.
+    ///
+    /// # Errors
+    /// They cannot be read or applied.
+    pub(super) async fn apply_documents(&self, archive: &Archive, entry: &Descriptor) -> anyhow::Result<()> {
+        if !self.everything {
+            say("The archive also contains users, access rules, policies and settings. Apply them with --everything.");
+            return Ok(());
+        }
+        let text = archive.manifest(&entry.digest).await?;
+        let documents = parse_stored(str::from_utf8(&text)?).context("cannot read the documents")?;
+        let (blocks, others): (Vec<_>, Vec<_>) = documents
+            .into_iter()
+            .partition(|document| document.name.kind() == "block" && !Bug::ImportReplacesBlocks.is_planted());
+        // First, because the others may take away this user's permission.
+        for document in blocks {
+            let applied = self.apply_block(&Block::parse(&document.text)?, &document.text, entry).await;
+            applied.with_context(|| format!("cannot apply {}", document.name))?;
+        }
+        let records = ended::read(entry, &others)?;
+        let mut outdated = Vec::new();
+        if !self.revive_secrets {
+            outdated =
+                ended::outdated_accounts(&self.node, &records, &others).await.context("cannot read the accounts")?;
+        }
+        ended::restore(&self.node, records).await.context("cannot restore the revocations")?;
+        roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
+        if !others.is_empty() {
+            let text = join(others.into_iter().map(|document| document.text));
+            let fill = |request: RequestBuilder| reviving(request.body(text), self.revive_secrets);
+            let put = self.node.send(Method::PUT, "/api/v1/documents?restore=true", fill);
+            let DocumentChanges { changes, .. } = put.await.context("cannot apply the documents")?.json().await?;
+            changes
+                .iter()
+                .filter(|change| is_account(&change.document) || change.document.kind() == "follow")
+                .for_each(tell_warnings);
+        }
+        // Last, because this user may be among them.
+        for (account, revision) in outdated {
+            ended::delete_outdated(&self.node, &account, revision).await;
+        }
+        say("Applied users, access rules, policies and settings.");
+        Ok(())
+    }
+
+    /// Creates a block, or adds its digests to the one with its name. If one block cannot stop what both do, it gets
+    /// another name.
+    async fn apply_block(&self, block: &Block, text: &str, entry: &Descriptor) -> anyhow::Result<()> {
+        let mut block = block.clone();
+        if !self.merge_block(&block, text).await? {
+            block.name = format!("restored-{:.16}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex());
+            let is_merged = self.merge_block(&block, &block.text()).await?;
+            ensure!(
+                is_merged,
+                "block/{} blocks something else: apply it under another name, and delete it",
+                block.name
+            );
+        }
+        // The images are blocked already, so this must not keep them from being imported.
+        if let Err(error) = self.add_former_tags(&block.name, entry, &Block::parse(text)?.name).await {
+            complain(format_args!(
+                "warning: pods may use tags that have named the blocked {} without a digest: {error:#}",
+                block.image
+            ));
+        }
+        Ok(())
+    }
+
+    /// Adds the tags that an entry of the archive has for a block, unless the history here has them as well.
+    async fn add_former_tags(&self, name: &str, entry: &Descriptor, exported_name: &str) -> anyhow::Result<()> {
+        let Some(text) = entry.annotations.get(BLOCKED_TAGS) else { return Ok(()) };
+        let mut exported: BTreeMap<String, BTreeSet<FormerTag>> = serde_json::from_str(text)?;
+        let wanted = glob(&self.repository)?;
+        let moved = |tag: FormerTag| FormerTag { repository: self.into.clone().unwrap_or(tag.repository), ..tag };
+        let tags = exported.remove(exported_name).into_iter().flatten().map(moved);
+        let tags: BTreeSet<FormerTag> = tags.filter(|tag| wanted.is_match(tag.repository.as_str())).collect();
+        if tags.is_empty() {
+            return Ok(());
+        }
+        let known = self.node.get("/api/v1/blocks/tags").await;
+        let (BlockedTags { mut blocks }, _) =
+            known.context("if the registry runs a release before 0.14, upgrade it and import again")?;
+        let tags = &tags - &blocks.remove(name).unwrap_or_default();
+        let left = RefCell::new(Vec::new());
+        let widened = |current: Option<Block>| {
+            let mut block = current.filter(|_| !tags.is_empty())?;
+            left.replace(block.add_former_tags(tags.iter().cloned()));
+            Some(block.text())
+        };
+        block::update(&self.node, name, "?restore=true", &widened).await.map_err(Failure::into_error)?;
+        let left = left.into_inner();
+        let Some(first) = left.first() else { return Ok(()) };
+        bail!(
+            "the block has no room for {}, from {first} on; block them as NAME:TAG@DIGEST",
+            counted(left.len(), "tag")
+        )
+    }
+
+    /// Returns whether the block with its name now stops what `block` does. `text` is used if there is none.
+    async fn merge_block(&self, block: &Block, text: &str) -> anyhow::Result<bool> {
+        let (name, fits) = (&block.name, Cell::new(true));
+        let merged = |current: Option<Block>| {
+            fits.set(current.as_ref().is_none_or(|current| can_merge(current, block)));
+            match current {
+                Some(mut current) => (fits.get() && current.widen(block)).then(|| current.text()),
+                None => Some(text.to_owned()),
+            }
+        };
+        if block::update(&self.node, name, "?restore=true", &merged).await.map_err(Failure::into_error)?.is_some() {
+            say(format_args!("Blocked {}, as it was when it was exported (block/{name}).", block.image));
+        }
+        Ok(fits.get())
+    }
+}
+
+/// Whether one block can stop everything that these two do. A block without digests stops its tag whatever that points
+/// at, and would no longer do so with a digest.
+fn can_merge(one: &Block, other: &Block) -> bool {
+    let digests: BTreeSet<_> = one.digests.iter().chain(&other.digests).collect();
+    one.image == other.image
+        && one.stops_any_digest() == other.stops_any_digest()
+        && one.digests.is_empty() == other.digests.is_empty()
+        && digests.len() <= DIGESTS_MAX
+}

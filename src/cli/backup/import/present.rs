@@ -1,0 +1,95 @@
+//! What the registry has before an import, and what the import adds.
+
+use std::collections::{HashMap, HashSet};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use flotilla_raft::{RepositoryName, Tag};
+use flotilla_storage::Digest;
+use parking_lot::Mutex;
+use reqwest::Method;
+
+use super::options::Import;
+use super::provider::Provider;
+use crate::api::images::ListedContent;
+use crate::api::images::{ImageManifest, SizedBlob};
+use crate::api::status::ClusterStatus;
+use crate::cli::api;
+use crate::cli::backup::inventory::ImageKey;
+use crate::cli::backup::listing::list_images;
+use crate::node::health::members::Blobs;
+use crate::registry::image::is_index;
+use crate::registry::oci::manifest_document::{ManifestDocument, ManifestSource};
+
+/// What the registry has, and what has been pushed since.
+#[derive(Default)]
+pub(super) struct Present {
+    pub(super) manifests: Mutex<HashSet<ImageKey>>,
+    /// Manifests that it lists, but cannot read. They are pushed again if the source has them.
+    unreadable: HashSet<ImageKey>,
+    /// Manifests that it has, but whose blobs may be lost or were never fetched. They are pushed again as well.
+    pub(super) suspect: HashSet<ImageKey>,
+    /// The manifests that were missing or lacked a blob, and have been pushed.
+    pub(super) imported: Mutex<HashSet<ImageKey>>,
+    /// The manifests that came from an upstream.
+    pub(super) fetched: Mutex<HashSet<ImageKey>>,
+    pub(super) tags: HashSet<(RepositoryName, Tag)>,
+}
+
+impl Present {
+    /// Whether the registry lists a manifest, in whatever condition.
+    pub(super) fn lists(&self, key: &ImageKey) -> bool {
+        self.manifests.lock().contains(key) || self.suspect.contains(key) || self.unreadable.contains(key)
+    }
+}
+
+impl Import {
+    /// What the registry here has. For an import from another registry, also the contents of its indexes.
+    ///
+    /// # Errors
+    /// It does not answer, or refuses.
+    pub(super) async fn present(&self, provider: &Provider) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
+        // Later requests are repeated for a minute, which would be in vain with a mistyped URL.
+        self.node.open(Method::GET, "/startupz", |request| request.timeout(api::PATIENCE)).await?;
+        let (mut registry, mut indexes) = (Present::default(), HashMap::new());
+        let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
+        list_images(&self.node, None, pattern, ListedContent::Images, async |page| {
+            registry.tags.extend(page.tags.into_iter().map(|tag| (tag.repository, tag.tag)));
+            for ImageManifest { repository, digest, media_type, content, blobs, fetched, .. } in page.manifests {
+                let key = (repository, digest);
+                registry.fetched.get_mut().extend((fetched == Some(true)).then(|| key.clone()));
+                let Some(content) = content else {
+                    registry.unreadable.insert(key);
+                    continue;
+                };
+                let content = STANDARD.decode(content)?;
+                match provider {
+                    Provider::Archive(_, offered) if lacks_any(&media_type, &content, &blobs, offered) => {
+                        registry.suspect.insert(key);
+                        continue;
+                    }
+                    Provider::Registry(_) if is_index(&media_type) => drop(indexes.insert(digest, content.into())),
+                    _ => {}
+                }
+                registry.manifests.get_mut().insert(key);
+            }
+            Ok(())
+        })
+        .await?;
+        // A node knows images whose blobs are lost, and pushing them again brings these back.
+        let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
+        let may_be_lost = |blobs: Blobs| blobs.missing > 0 || blobs.nowhere > 0 || !blobs.compared;
+        if status.is_ok_and(|(status, _)| status.nodes.iter().any(|node| node.blobs.is_some_and(may_be_lost))) {
+            registry.suspect.extend(registry.manifests.get_mut().drain());
+        }
+        Ok((registry, indexes))
+    }
+}
+
+/// Whether a manifest names a blob that is `offered`, and not `held` by its repository.
+fn lacks_any(media_type: &str, manifest: &[u8], held: &[SizedBlob], offered: &HashSet<Digest>) -> bool {
+    let held: HashSet<Digest> = held.iter().map(|blob| blob.digest).collect();
+    ManifestDocument::parse_from(ManifestSource::Served, Some(media_type), manifest)
+        .is_ok_and(|document| document.blobs.iter().any(|blob| offered.contains(blob) && !held.contains(blob)))
+}

@@ -1,0 +1,107 @@
+//! `flotilla export prune`: deletes old exports.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use anyhow::ensure;
+use bytesize::ByteSize;
+
+use super::holdings::Holdings;
+use super::layout::{EXPORTS, INDEX, Index, PART};
+use super::store::Archive;
+use crate::cli::output::{Format, counted, say};
+use crate::values::timestamp::now;
+
+/// How old a blob must be to be deleted. A running export may rely on a newer one.
+const BLOB_AGE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+
+/// Delete old exports, and the blobs that only they need.
+///
+/// An incomplete export never takes the place of a complete one. Blobs are kept for at least seven days. Do not run this during an export.
+#[derive(Debug, clap::Args)]
+pub(super) struct Prune {
+    /// A directory, or s3://BUCKET/PREFIX
+    archive: String,
+
+    /// How many of the newest exports to keep. Exports made with different --repository options are counted separately
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: u32,
+
+    #[command(flatten)]
+    format: Format,
+}
+
+/// What was deleted.
+#[derive(serde::Serialize)]
+pub(super) struct Pruned {
+    exports: usize,
+    blobs: u64,
+    freed_bytes: u64,
+}
+
+/// How many exports of the same repositories have been found, from the newest on.
+#[derive(Default)]
+struct Newer {
+    all: u32,
+    complete: u32,
+}
+
+impl Prune {
+    pub(super) async fn run(&self) -> anyhow::Result<()> {
+        self.format.report(&prune(&Archive::open(&self.archive)?, self.keep).await?)
+    }
+}
+
+/// Deletes all but the newest `keep` exports, and says so.
+pub(super) async fn prune(archive: &Archive, keep: u32) -> anyhow::Result<Pruned> {
+    let mut exports = archive.list(EXPORTS).await?;
+    ensure!(!exports.is_empty(), "{archive} has no exports, so nothing was deleted");
+    exports.sort_by(|one, other| other.location.cmp(&one.location));
+    let present = archive.blobs().await?;
+    let mut holdings = Holdings::of(archive, present.keys().copied().collect()).await?;
+    let mut used = holdings.used_by(&archive.get(INDEX).await?).await?;
+    let (mut parts, mut old) = (HashMap::<_, Newer>::new(), Vec::new());
+    let (mut spared, mut is_next_kept) = (0, false);
+    for export in exports {
+        let index: Index = archive.get(export.location.as_ref()).await?;
+        // An export of some repositories does not take the place of one of all.
+        let newer = parts.entry(index.annotations.get(PART).cloned()).or_default();
+        let is_recent = newer.all < keep;
+        newer.all += 1;
+        let is_kept = if index.is_elsewhere() {
+            // It belongs to the export that was written next.
+            is_recent || is_next_kept
+        } else if newer.complete < keep && holdings.shortfall(&index).await?.is_complete() {
+            newer.complete += 1;
+            spared += u32::from(!is_recent);
+            true
+        } else {
+            is_recent
+        };
+        is_next_kept = is_kept && !index.is_elsewhere();
+        if is_kept {
+            used.extend(holdings.used_by(&index).await?);
+        } else {
+            old.push(export);
+        }
+    }
+    for export in &old {
+        archive.delete(&export.location).await?;
+    }
+    let (mut blobs, mut bytes) = (0, 0);
+    for (digest, object) in present {
+        let age_ms = now().as_millis() as i64 - object.last_modified.timestamp_millis();
+        if !used.contains(&digest) && age_ms > BLOB_AGE_MS {
+            archive.delete(&object.location).await?;
+            (blobs, bytes) = (blobs + 1, bytes + object.size);
+        }
+    }
+    archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
+    let pruned = Pruned { exports: old.len(), blobs, freed_bytes: bytes };
+    let (exports, blobs) = (counted(old.len(), "export"), counted(blobs, "blob"));
+    say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
+    if spared > 0 {
+        say(format_args!("Kept {}, because newer ones are incomplete.", counted(spared, "older export")));
+    }
+    Ok(pruned)
+}

@@ -1,0 +1,246 @@
+//! Sends the events of one hook, one after the other (I37).
+//!
+//! An event is only sent once all earlier ones were accepted, and the cursor never passes one that was not. So the first
+//! arrivals are in order, even while a former leader is still sending.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_raft::{Command, Cursor, DocumentName, Gap, Place, Stall, WholeState as _};
+use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
+
+use super::Hooks;
+use super::events::{self, HookEvent, Pending};
+use super::formats::Notification;
+use super::sender::{Sender, Undelivered};
+use crate::documents::hook::Hook;
+use crate::documents::in_force::Versioned;
+use crate::peers::supervisor::Worker;
+use crate::process::blocking::blocking;
+use crate::values::timestamp::duration;
+
+/// The pauses after failures double from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The longest pause that a receiver can ask for. It may be repaired long before it said.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// How soon the cursor is stored after a delivery. The next leader repeats what was sent since.
+const SAVED_WITHIN: Duration = Duration::from_secs(1);
+
+/// The same if only the reason of a failure has changed. It may contain the time.
+const REASON_SAVED_WITHIN: Duration = Duration::from_secs(30);
+
+/// The same after changes that the hook does not want. Otherwise, the next leader would take them for a gap.
+const PASSED_SAVED_WITHIN: Duration = Duration::from_secs(60 * 60);
+
+/// How often a busy registry is read for a hook that wants none of its changes.
+const READ_EVERY: Duration = Duration::from_millis(20);
+
+/// The work of one hook on the leader.
+pub(super) struct Delivery {
+    hooks: Hooks,
+    name: DocumentName,
+    hook: Arc<Hook>,
+    /// The revision of the hook's document.
+    revision: u64,
+    /// Ahead of the stored one.
+    cursor: Cursor,
+    save_at: Option<Instant>,
+    /// The pause after the next failure.
+    pause: Duration,
+    retry_at: Instant,
+}
+
+impl Worker for Delivery {
+    const KIND: &'static str = "hook";
+    type Version = u64;
+    type Kept = ();
+
+    fn document(&self) -> &DocumentName {
+        &self.name
+    }
+
+    fn version(&self) -> u64 {
+        self.revision
+    }
+
+    async fn work(&mut self, (): &()) -> anyhow::Result<()> {
+        self.deliver().await
+    }
+}
+
+impl Delivery {
+    /// It reads its cursor when it begins to work.
+    pub(super) fn new(hooks: Hooks, name: DocumentName, hook: Versioned<Hook>) -> Self {
+        Self {
+            hooks,
+            name,
+            hook: hook.content,
+            revision: hook.revision,
+            cursor: Cursor::at(Place::default()),
+            save_at: None,
+            pause: PAUSE_MIN,
+            retry_at: Instant::now(),
+        }
+    }
+
+    async fn deliver(&mut self) -> anyhow::Result<()> {
+        let sender = Sender::new(self.hook.clone(), &self.hooks.config.secrets_dir).await?;
+        loop {
+            let applied = self.hooks.consensus.applied_index();
+            let pending = self.read(applied).await?;
+            let Some(stored) = &pending.stored else { return Ok(()) };
+            // At the start, after a skip, or if another node has been the leader.
+            if stored.place > self.cursor.place {
+                (self.cursor, self.pause, self.retry_at) = (stored.clone(), PAUSE_MIN, Instant::now());
+            }
+            self.note_gap(pending.floor);
+            self.note_forgotten_blocks(pending.blocks_floor);
+            let is_done = Instant::now() >= self.retry_at && self.send_all(&sender, &pending).await?;
+            self.save_if_due().await;
+            if !is_done {
+                // Not for the whole pause, because somebody may skip the event.
+                sleep(self.retry_at.saturating_duration_since(Instant::now()).min(SAVED_WITHIN)).await;
+            } else if !pending.has_more {
+                sleep(if pending.events.is_empty() { READ_EVERY } else { Duration::ZERO }).await;
+                self.hooks.consensus.wait_applied(applied + 1, SAVED_WITHIN).await;
+            }
+        }
+    }
+
+    async fn read(&self, applied: u64) -> anyhow::Result<Pending> {
+        let _turn = self.hooks.reading.acquire().await?;
+        let (hooks, name, hook, after) = (self.hooks.clone(), self.name.clone(), self.hook.clone(), self.cursor.place);
+        let read =
+            move || events::pending(hooks.consensus.registry(), &hooks.documents, (&name, &hook), after, applied);
+        Ok(blocking(read).await??)
+    }
+
+    fn note_gap(&mut self, floor: u64) {
+        let Place { revision, number } = self.cursor.place;
+        if self.cursor.place < Place::after(floor) {
+            let first = revision + u64::from(number == u32::MAX);
+            // While the receiver is down, the gap grows.
+            let first = self.cursor.gap.filter(|gap| gap.last + 1 == first).map_or(first, |gap| gap.first);
+            tracing::error!(hook = self.hook.name, first, last = floor, "a hook has fallen behind the history");
+            self.cursor.gap = Some(Gap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
+            self.cursor.place = Place::after(floor);
+            self.save_within(SAVED_WITHIN);
+        }
+    }
+
+    /// Reports events that were lost with old versions of blocks. The cursor stays, because the other events are still there.
+    fn note_forgotten_blocks(&mut self, floor: u64) {
+        let is_reported = self.cursor.gap.is_some_and(|gap| gap.last >= floor);
+        if self.cursor.place >= Place::after(floor) || is_reported {
+            return;
+        }
+        let Place { revision, number } = self.cursor.place;
+        let first = revision + u64::from(number == u32::MAX);
+        tracing::error!(hook = self.hook.name, first, last = floor, "a hook has missed changes of blocks");
+        self.cursor.gap = Some(Gap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
+        self.save_within(SAVED_WITHIN);
+    }
+
+    /// Returns whether the receiver has accepted all events.
+    async fn send_all(&mut self, sender: &Sender, pending: &Pending) -> anyhow::Result<bool> {
+        let done = pending.events.partition_point(|event| event.place <= self.cursor.place);
+        let mut events = pending.events[done..].iter().peekable();
+        if events.peek().is_none() {
+            self.pass(pending);
+            return Ok(true);
+        }
+        let origin = self.hooks.origin(&self.hook).await?;
+        while let Some(event) = events.next() {
+            let notification = Notification::new(self.hook.format, event, origin.id(event), &origin.registry);
+            let mut sending = pin!(sender.send(&notification));
+            let (sent, is_slow) = match timeout(SAVED_WITHIN, &mut sending).await {
+                Ok(sent) => (sent, false),
+                Err(_) => (tokio::join!(sending, self.report_waiting(event)).0, true),
+            };
+            if let Err(undelivered) = sent {
+                self.stall(event, undelivered);
+                return Ok(false);
+            }
+            if self.cursor.stall.take().is_some() {
+                tracing::info!(hook = self.hook.name, "the receiver of a hook accepts events again");
+            }
+            (self.cursor.place, self.pause) = (event.place, PAUSE_MIN);
+            let next = events.peek().copied().or(pending.has_more.then_some(event));
+            self.cursor.waiting_since_ms = next.map(|next| next.time.as_millis() as u64);
+            self.save_within(SAVED_WITHIN);
+            // With a slow receiver, the batch may take long, and somebody may skip the rest.
+            if (self.save_if_due().await || is_slow) && events.peek().is_some() {
+                return Ok(false);
+            }
+        }
+        self.pass(pending);
+        Ok(true)
+    }
+
+    /// Shows the lag while the receiver has not answered yet.
+    async fn report_waiting(&mut self, event: &HookEvent) {
+        if self.cursor.waiting_since_ms.replace(event.time.as_millis() as u64).is_none() {
+            self.save_within(Duration::ZERO);
+        }
+        self.save_if_due().await;
+    }
+
+    /// Moves to the end of a batch that has no more events.
+    fn pass(&mut self, pending: &Pending) {
+        self.cursor.place = self.cursor.place.max(pending.end);
+        // The filters may no longer include the event that was waiting.
+        if !pending.has_more && self.cursor.waiting_since_ms.take().is_some() {
+            self.cursor.stall = None;
+            self.save_within(SAVED_WITHIN);
+        }
+        if pending.has_changes {
+            let history = Duration::from_millis(self.hooks.consensus.rules().history_ms());
+            self.save_within(PASSED_SAVED_WITHIN.min(history / 4));
+        }
+    }
+
+    fn stall(&mut self, event: &HookEvent, Undelivered { reason, retry_after }: Undelivered) {
+        let asked = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+        let reason = if asked > PAUSE_MAX {
+            format!("{reason} (retried after {} because of Retry-After)", duration(asked))
+        } else {
+            reason
+        };
+        let before = self.cursor.stall.take();
+        match &before {
+            Some(before) if before.place == event.place && before.reason == reason => {}
+            Some(before) if before.place == event.place => self.save_within(REASON_SAVED_WITHIN),
+            _ => {
+                tracing::warn!(hook = self.hook.name, event = %event.place, reason, "cannot deliver an event; retrying");
+                self.save_within(SAVED_WITHIN);
+            }
+        }
+        let since_ms = before.map_or(self.hooks.consensus.now_ms(), |before| before.since_ms);
+        self.cursor.stall = Some(Stall { place: event.place, since_ms, reason });
+        self.cursor.waiting_since_ms = Some(event.time.as_millis() as u64);
+        self.retry_at = Instant::now() + self.pause.max(asked);
+        self.pause = PAUSE_MAX.min(2 * self.pause);
+    }
+
+    fn save_within(&mut self, time: Duration) {
+        let at = Instant::now() + time;
+        self.save_at = Some(self.save_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    /// Returns whether it was due. Without a quorum, the cursor is stored later.
+    async fn save_if_due(&mut self) -> bool {
+        let is_due = self.save_at.take_if(|at| *at <= Instant::now()).is_some();
+        if is_due {
+            let command = Command::MoveCursor { document: self.name.clone(), cursor: self.cursor.clone() };
+            if self.hooks.consensus.propose(Uuid::new_v4(), command).await.is_err() {
+                self.save_within(SAVED_WITHIN);
+            }
+        }
+        is_due
+    }
+}

@@ -1,0 +1,159 @@
+//! The bodies of the requests of hooks.
+
+use serde_json::{Value, json};
+
+use super::events::{About, HookEvent};
+use crate::documents::hook::HookFormat;
+use crate::values::escape;
+use crate::values::timestamp::rfc3339;
+
+/// A request, before it is signed.
+pub(super) struct Notification {
+    /// The same for each attempt and for the copies of the event at other sites, and for no other event.
+    pub(super) id: String,
+    pub(super) content_type: &'static str,
+    pub(super) body: String,
+}
+
+impl Notification {
+    /// `registry` is the beginning of the names of images.
+    pub(super) fn new(format: HookFormat, event: &HookEvent, id: String, registry: &str) -> Self {
+        let (content_type, body) = match format {
+            HookFormat::CloudEvents => ("application/cloudevents+json", cloud_event(event, &id, registry)),
+            HookFormat::Harbor => ("application/json", harbor(event, registry)),
+            HookFormat::Slack => ("application/json", json!({ "text": sentence(event, registry) })),
+        };
+        Self { id, content_type, body: body.to_string() }
+    }
+}
+
+/// The structured mode of CloudEvents 1.0.
+fn cloud_event(event: &HookEvent, id: &str, registry: &str) -> Value {
+    let (revision, actor) = (event.place.revision, &event.actor);
+    let (subject, data) = match &event.about {
+        About::Tag { repository, tag, digest, previous } => (
+            format!("{repository}:{tag}"),
+            json!({
+                "revision": revision, "actor": actor, "image": format!("{registry}/{repository}:{tag}"),
+                "repository": repository, "tag": tag,
+                "digest": digest.map(|digest| digest.to_string()), "previous": previous.map(|digest| digest.to_string()),
+            }),
+        ),
+        About::Block { name, block } => {
+            let mut data = json!({"revision": revision, "actor": actor, "block": name});
+            if let Some(block) = block {
+                (data["image"], data["reason"]) = (json!(block.image), json!(block.reason));
+                data["digests"] = block.digests.iter().map(ToString::to_string).collect();
+            }
+            (format!("block/{name}"), data)
+        }
+    };
+    json!({
+        "specversion": "1.0", "id": id, "source": format!("//{registry}"),
+        "type": format!("dev.flotilla.{}", json!(event.kind).as_str().unwrap_or_default()), "subject": subject,
+        "time": rfc3339(event.time.as_millis() as u64), "datacontenttype": "application/json", "data": data,
+    })
+}
+
+/// One tag in each request, because Argo CD Image Updater only reads the first. Keel takes the tag from the URL.
+fn harbor(event: &HookEvent, registry: &str) -> Value {
+    // The document of such a hook cannot ask for blocks.
+    let About::Tag { repository, tag, digest, previous } = &event.about else { return Value::Null };
+    let (namespace, name) = repository.as_str().split_once('/').unwrap_or(("", repository.as_str()));
+    json!({
+        "type": if digest.is_some() { "PUSH_ARTIFACT" } else { "DELETE_ARTIFACT" },
+        "occur_at": event.time.as_secs(),
+        "operator": event.actor,
+        "event_data": {
+            "resources": [{
+                "digest": digest.or(*previous).map(|digest| digest.to_string()), "tag": tag,
+                "resource_url": format!("{registry}/{repository}:{tag}"),
+            }],
+            "repository": {"name": name, "namespace": namespace, "repo_full_name": repository},
+        },
+    })
+}
+
+/// The message for a chat. Every part that somebody could choose goes through [`code_span`].
+fn sentence(event: &HookEvent, registry: &str) -> String {
+    let what = match &event.about {
+        About::Tag { repository, tag, digest, previous } => {
+            let image = code_span(&format!("{registry}/{repository}:{tag}"));
+            match (digest, previous) {
+                (Some(digest), None) => format!("{image} was created for {digest}"),
+                (Some(digest), Some(_)) => format!("{image} was moved to {digest}"),
+                (None, _) => format!("{image} was deleted"),
+            }
+        }
+        About::Block { block: Some(block), .. } => {
+            format!("{} was blocked ({})", code_span(&block.image), code_span(&block.reason))
+        }
+        About::Block { name, block: None } => format!("The block {} was lifted", code_span(name)),
+    };
+    if event.actor.is_empty() { what } else { format!("{what} by {}", code_span(&event.actor)) }
+}
+
+/// Keeps a text from acting in a chat. Outside of code, Mattermost makes a link of `[a](b)`, and calls everybody for
+/// `@channel`. Slack does that for `<!channel>`, even in code.
+fn code_span(text: &str) -> String {
+    let text = escape::line(text).replace('`', r"\u0060");
+    format!("`{}`", text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use flotilla_raft::Place;
+
+    use super::*;
+    use crate::documents::block::Block;
+    use crate::documents::hook::EventType;
+
+    fn digest() -> String {
+        format!("sha256:{}", "1".repeat(64))
+    }
+
+    fn body(format: HookFormat, kind: EventType, about: About) -> Value {
+        let (place, time) = (Place { revision: 812, number: 1 }, Duration::from_secs(1_798_300_000));
+        let event = HookEvent { place, kind, about, actor: "robot:ci".into(), time, provenance: Default::default() };
+        serde_json::from_str(&Notification::new(format, &event, "c_812_1".into(), "reg.example:5000").body).unwrap()
+    }
+
+    fn pushed() -> About {
+        let (repository, tag) = ("team/web/app".parse().unwrap(), "v1".parse().unwrap());
+        About::Tag { repository, tag, digest: Some(digest().parse().unwrap()), previous: None }
+    }
+
+    #[test]
+    fn a_push_has_what_flux_kargo_keel_and_the_image_updater_read() {
+        let wanted = json!({
+            "type": "PUSH_ARTIFACT", "occur_at": 1_798_300_000, "operator": "robot:ci",
+            "event_data": {
+                "resources": [{"digest": digest(), "tag": "v1", "resource_url": "reg.example:5000/team/web/app:v1"}],
+                "repository": {"name": "web/app", "namespace": "team", "repo_full_name": "team/web/app"},
+            },
+        });
+        assert_eq!(body(HookFormat::Harbor, EventType::TagPut, pushed()), wanted);
+    }
+
+    #[test]
+    fn the_reason_of_a_block_stays_text_in_a_chat() {
+        let block = Block::new("team/app:v1", "<!channel> & \u{202e}` @all [a](b)", &Default::default(), false);
+        let about = About::Block { name: "a".into(), block: Some(Box::new(block)) };
+        let said = body(HookFormat::Slack, EventType::BlockPut, about);
+        let wanted = r"`team/app:v1` was blocked (`&lt;!channel&gt; &amp; \u202e\u0060 @all [a](b)`) by `robot:ci`";
+        assert_eq!(said, json!({ "text": wanted }));
+    }
+
+    #[test]
+    fn all_names_are_code_in_a_chat() {
+        let said = body(HookFormat::Slack, EventType::TagPut, pushed());
+        assert_eq!(
+            said["text"],
+            format!("`reg.example:5000/team/web/app:v1` was created for {} by `robot:ci`", digest())
+        );
+        let said = body(HookFormat::Slack, EventType::BlockDelete, About::Block { name: "a".into(), block: None });
+        assert_eq!(said["text"], "The block `a` was lifted by `robot:ci`");
+    }
+}

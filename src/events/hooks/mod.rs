@@ -1,0 +1,159 @@
+//! Hooks post the events of the registry to other programs. The leader sends them, and the position of each hook is in the
+//! replicated state (ADR 0022).
+//!
+//! Trace: [`events`] reads the state → [`delivery`] keeps the order → [`formats`] → [`sender`].
+
+mod delivery;
+mod events;
+mod formats;
+mod sender;
+mod status;
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use flotilla_raft::{Consensus, Cursor, DocumentName, Place, Provenance, Tasks, WholeState as _};
+use flotilla_storage::{Algorithm, Digest, StorageError};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::{Registry, Unit};
+use tokio::sync::Semaphore;
+use uuid::Uuid;
+
+use crate::documents::hook::{EventType, Hook};
+use crate::documents::in_force::InForce;
+use crate::peers::client::PeerClient;
+use crate::peers::supervisor::Supervisor;
+use crate::process::blocking::blocking;
+use crate::process::config::Config;
+use crate::process::problems::Problem;
+use crate::values::timestamp::now;
+use delivery::Delivery;
+use events::{About, HookEvent};
+use formats::Notification;
+use sender::Sender;
+pub(crate) use status::HookStatus;
+
+/// The hooks of the cluster, on one node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Hooks {
+    consensus: Consensus,
+    documents: InForce,
+    config: Arc<Config>,
+    supervisor: Supervisor,
+    /// All hooks together read the state on one thread, however many there are.
+    reading: Arc<Semaphore>,
+}
+
+/// What all notifications of a hook say about this registry.
+struct Origin {
+    cluster: Uuid,
+    registry: String,
+}
+
+impl Origin {
+    /// Revisions begin anew after a restore, and Standard Webhooks allows no dot. A copy has the id of its original.
+    fn id(&self, event: &HookEvent) -> String {
+        let (cluster, Place { revision, number }) = match event.provenance {
+            Provenance::Copied(original) => (original.site, original.place),
+            Provenance::Own | Provenance::Compared | Provenance::FirstComparison => (self.cluster, event.place),
+        };
+        format!("{}_{revision}_{number}", cluster.simple())
+    }
+}
+
+impl Hooks {
+    /// Nothing is sent until [`Hooks::start`].
+    pub(crate) fn new(consensus: Consensus, peers: PeerClient, documents: InForce, config: Arc<Config>) -> Self {
+        let supervisor = Supervisor::new(consensus.clone(), peers);
+        Self { consensus, documents, config, supervisor, reading: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Starts the task that sends events while this node leads.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        let this = self.clone();
+        self.supervisor.start(tasks, "hooks", move || {
+            let hooks = this.documents.hooks(this.consensus.registry())?;
+            Ok(hooks.into_iter().map(|(name, hook)| Delivery::new(this.clone(), name, hook)).collect())
+        });
+    }
+
+    /// Knows which hooks cannot run.
+    pub(crate) fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
+    }
+
+    /// The status of each hook, by name. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn statuses(&self) -> Result<Vec<HookStatus>, StorageError> {
+        let (registry, now_ms) = (self.consensus.registry(), self.consensus.now_ms());
+        let hooks = self.documents.hooks(registry)?.into_iter();
+        let status = |name: DocumentName| {
+            let failure = self.supervisor.failure(&name);
+            Ok(registry.cursor(&name)?.map(|cursor| HookStatus::new(name.name(), &cursor, failure, now_ms)))
+        };
+        hooks.filter_map(|(name, _)| status(name).transpose()).collect()
+    }
+
+    /// The problems of all hooks. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
+        Ok(self.statuses()?.iter().flat_map(HookStatus::problems).collect())
+    }
+
+    /// Registers the lag of each hook. Blocks.
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let lags = Family::<[(&str, String); 1], Gauge>::default();
+        for HookStatus { name, lag_seconds, .. } in self.statuses().unwrap_or_default() {
+            lags.get_or_create(&[("hook", name)]).set(lag_seconds as i64);
+        }
+        registry.register_with_unit("hook_lag", "How long the next event of a hook has waited", Unit::Seconds, lags);
+    }
+
+    /// A hook and its cursor; `None` if there is no such hook. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn find(&self, name: &DocumentName) -> Result<Option<(Arc<Hook>, Cursor)>, StorageError> {
+        let registry = self.consensus.registry();
+        let hook = self.documents.hooks(registry)?.into_iter().find(|(other, _)| other == name);
+        Ok(hook.map(|(_, hook)| hook.content).zip(registry.cursor(name)?))
+    }
+
+    /// Sends an invented push of `flotilla/test:test` from this node.
+    ///
+    /// # Errors
+    /// Why the receiver has not accepted it.
+    pub(crate) async fn test(&self, hook: Arc<Hook>, actor: String) -> anyhow::Result<()> {
+        let (repository, tag) = ("flotilla/test".parse()?, "test".parse()?);
+        let about = About::Tag { repository, tag, digest: Some(Digest::of(Algorithm::Sha256, b"")), previous: None };
+        let event = HookEvent {
+            place: Place::default(),
+            kind: EventType::TagPut,
+            about,
+            actor,
+            time: now(),
+            provenance: Provenance::Own,
+        };
+        let (id, origin) = (format!("test_{}", Uuid::new_v4().simple()), self.origin(&hook).await?);
+        let notification = Notification::new(hook.format, &event, id, &origin.registry);
+        let sent = Sender::new(hook, &self.config.secrets_dir).await?.send(&notification).await;
+        sent.map_err(|undelivered| anyhow::anyhow!(undelivered.reason))
+    }
+
+    async fn origin(&self, hook: &Hook) -> anyhow::Result<Origin> {
+        let (hooks, named) = (self.clone(), hook.registry.clone());
+        let read = move || {
+            let state = hooks.consensus.registry();
+            let listed = || hooks.documents.settings(state).ok()?.registry_names.first().cloned();
+            let own = || hooks.config.advertise_url.rsplit("://").next().unwrap_or_default().trim_end_matches('/');
+            let registry = named.or_else(listed).unwrap_or_else(|| own().to_owned());
+            Ok(Origin { cluster: state.cluster_id()?.context("the cluster has no id")?, registry })
+        };
+        blocking(read).await?
+    }
+}

@@ -1,0 +1,161 @@
+//! What the cursors of hooks and their supervisor say about them. Every node shows the same.
+
+use std::time::Duration;
+
+use flotilla_raft::{Cursor, Gap};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::peers::supervisor::WorkerFailure;
+use crate::process::problems::{Problem, ProblemKind};
+use crate::values::timestamp::{duration, rfc3339};
+
+/// A receiver that restarts is no problem. One that fails for this long is.
+const FAILS_AFTER: Duration = Duration::from_secs(10);
+
+/// A receiver that is slower than the events is a problem from this lag on.
+const LAGS_AFTER: Duration = Duration::from_secs(5 * 60);
+
+/// How long lost events are reported.
+const GAP_REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How far a hook has got. It may be a second behind.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct HookStatus {
+    /// The name of the hook.
+    pub(crate) name: String,
+    /// How long the next event has been waiting; 0 if none is. With an `error`, at least how long that has lasted.
+    pub(crate) lag_seconds: u64,
+    /// Missing unless the last attempt has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<HookFailure>,
+    /// Why the leader cannot run the hook at all; missing if it can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
+    /// Missing unless events were lost in the last day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gap: Option<HookGap>,
+}
+
+/// An event that the receiver has not accepted.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct HookFailure {
+    /// Its id, as in a watch.
+    pub(crate) event: String,
+    /// When the attempts began to fail, in RFC 3339 format.
+    pub(crate) since: String,
+    /// Why the last one failed.
+    pub(crate) reason: String,
+}
+
+/// Revisions whose events were older than `history` before they could be sent.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct HookGap {
+    /// The first of them.
+    pub(crate) first: u64,
+    /// The last of them.
+    pub(crate) last: u64,
+}
+
+impl HookStatus {
+    pub(super) fn new(name: &str, cursor: &Cursor, worker: Option<WorkerFailure>, now_ms: u64) -> Self {
+        let is_recent = |gap: &Gap| passed(gap.time_ms, now_ms) < GAP_REPORTED_FOR;
+        // A worker that does not run cannot tell whether events are waiting.
+        let failing_since_ms = worker.as_ref().map(|failure| failure.since_ms);
+        let waiting_since_ms = cursor.waiting_since_ms.into_iter().chain(failing_since_ms).min();
+        Self {
+            name: name.to_owned(),
+            lag_seconds: waiting_since_ms.map_or(0, |since_ms| passed(since_ms, now_ms).as_secs()),
+            failure: cursor.stall.as_ref().map(|stall| HookFailure {
+                event: stall.place.to_string(),
+                since: rfc3339(stall.since_ms),
+                reason: stall.reason.clone(),
+            }),
+            error: worker.map(|failure| failure.reason),
+            gap: cursor.gap.filter(is_recent).map(|Gap { first, last, .. }| HookGap { first, last }),
+        }
+    }
+
+    /// The lag, for people.
+    pub(crate) fn lag(&self) -> String {
+        if self.lag_seconds == 0 { "none".to_owned() } else { duration(Duration::from_secs(self.lag_seconds)) }
+    }
+
+    /// What is wrong; empty if nothing is.
+    pub(crate) fn trouble(&self) -> String {
+        let failure = self.failure.as_ref().map(|failure| format!("event {}: {}", failure.event, failure.reason));
+        let gap = self.gap.as_ref().map(|gap| format!("lost the events of revisions {} to {}", gap.first, gap.last));
+        let error = self.error.as_ref().map(|error| format!("cannot run: {error}"));
+        error.into_iter().chain(failure).chain(gap).collect::<Vec<_>>().join("; ")
+    }
+
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let (name, lag) = (&self.name, Duration::from_secs(self.lag_seconds));
+        let late = match (&self.error, &self.failure) {
+            (Some(error), _) if lag >= FAILS_AFTER => Some((
+                format!("the hook {name} cannot run: {error}"),
+                "Fix the cause on the leader, or correct the hook. It keeps trying, and its events wait".to_owned(),
+            )),
+            (_, Some(HookFailure { event, reason, .. })) if lag >= FAILS_AFTER => Some((
+                format!("the hook {name} cannot deliver event {event}: {reason}"),
+                format!(
+                    "Check the receiver, and compare it with `flotilla get hook/{name}`. The event is retried, unless you \
+                     drop it with `flotilla hook skip {name}`"
+                ),
+            )),
+            _ if lag >= LAGS_AFTER => Some((
+                format!("the hook {name} is more than five minutes behind"),
+                "Make the receiver answer sooner, or narrow the filters of the hook".to_owned(),
+            )),
+            _ => None,
+        };
+        let lost = self.gap.as_ref().map(|HookGap { first, last }| {
+            let message = format!(
+                "the hook {name} has missed the events of revisions {first} to {last}, or some of them, because they are no longer kept"
+            );
+            let remedy = "Let the receiver compare its state with the registry. This is reported for a day";
+            Problem::new(ProblemKind::HookGap, name, message, remedy)
+        });
+        let late = late.map(|(message, remedy)| Problem::new(ProblemKind::HookFailing, name, message, remedy));
+        late.into_iter().chain(lost).collect()
+    }
+}
+
+fn passed(since_ms: u64, now_ms: u64) -> Duration {
+    Duration::from_millis(now_ms.saturating_sub(since_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_raft::{Place, Stall};
+
+    use super::*;
+
+    #[test]
+    fn only_failures_and_lags_that_last_are_problems() {
+        let problems = |cursor: &Cursor, seconds: u64| -> Vec<String> {
+            HookStatus::new("a", cursor, None, seconds * 1000)
+                .problems()
+                .into_iter()
+                .map(|problem| problem.name)
+                .collect()
+        };
+        let slow = Cursor { waiting_since_ms: Some(0), ..Cursor::at(Place::after(1)) };
+        let stall = Stall { place: Place::after(2), since_ms: 0, reason: "no answer".into() };
+        let failing = Cursor { stall: Some(stall), ..slow.clone() };
+        let behind = Cursor { gap: Some(Gap { first: 2, last: 3, time_ms: 0 }), ..Cursor::at(Place::after(3)) };
+        assert!(problems(&slow, 299).is_empty() && problems(&failing, 9).is_empty());
+        assert_eq!([problems(&slow, 300), problems(&failing, 10)], [["hook_failing"]; 2]);
+        assert_eq!(problems(&behind, 86_399), ["hook_gap"]);
+        assert!(problems(&behind, 86_400).is_empty());
+    }
+
+    #[test]
+    fn a_hook_that_cannot_run_lags_and_is_a_problem_although_its_cursor_has_nothing_to_report() {
+        let failure = WorkerFailure { since_ms: 0, reason: "no client".into() };
+        let status = HookStatus::new("a", &Cursor::at(Place::after(1)), Some(failure), 10_000);
+        assert_eq!((status.lag_seconds, status.trouble().as_str()), (10, "cannot run: no client"));
+        let problems = status.problems();
+        assert!(problems[0].is(ProblemKind::HookFailing) && problems[0].message.contains("no client"));
+    }
+}

@@ -1,0 +1,106 @@
+//! Reads the changes that this node applies and sends them to its watchers. Each change is read and serialized only
+//! once.
+
+pub(crate) mod event;
+pub(crate) mod subscribers;
+
+use std::time::Duration;
+
+use flotilla_raft::{Consensus, Place, Task, Tasks, WholeState as _};
+use flotilla_storage::StorageError;
+use tokio_util::sync::CancellationToken;
+
+use crate::process::blocking::blocking;
+use subscribers::{RepositoryFilter, Subscribers, Subscription};
+
+/// The maximum number of changes in a batch.
+pub(crate) const BATCH_MAX: usize = 500;
+
+/// How long to wait for new log entries before checking again.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// The pause after a storage error. Such an error also stops the node.
+const AFTER_ERROR: Duration = Duration::from_secs(1);
+
+/// The source of changes for watchers. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Feed {
+    subscribers: Subscribers,
+    stop: CancellationToken,
+}
+
+impl Feed {
+    /// Follows the applied log. The streams of watchers end when `stop` is cancelled.
+    pub(crate) fn start(consensus: Consensus, tasks: &Tasks, stop: CancellationToken) -> Self {
+        let feed = Self { subscribers: Subscribers::default(), stop };
+        tasks.spawn("watchers", |task| feed.clone().follow(consensus, task));
+        feed
+    }
+
+    /// Adds a watcher, which receives all matching changes from now on.
+    pub(crate) fn subscribe(&self, wanted: RepositoryFilter) -> Subscription {
+        self.subscribers.subscribe(wanted)
+    }
+
+    /// All changes up to this place have been sent to the watchers.
+    pub(crate) fn place(&self) -> Place {
+        self.subscribers.place()
+    }
+
+    /// Cancelled when the node stops.
+    pub(crate) fn stop(&self) -> &CancellationToken {
+        &self.stop
+    }
+
+    /// The current number of watchers.
+    pub(crate) fn watchers(&self) -> usize {
+        self.subscribers.watchers()
+    }
+
+    async fn follow(self, consensus: Consensus, task: Task) {
+        let mut place = Place::after(consensus.applied_index());
+        let mut applied = place.revision;
+        task.succeeded();
+        loop {
+            if !consensus.wait_applied(applied + 1, PATIENCE).await {
+                continue;
+            }
+            applied = consensus.applied_index();
+            if self.subscribers.skip_to(Place::after(applied)) {
+                place = Place::after(applied);
+            } else if let Err(error) = self.pass_on(&consensus, &mut place, Place::after(applied)).await {
+                task.report(Err(error));
+                tokio::time::sleep(AFTER_ERROR).await;
+                continue;
+            }
+            task.succeeded();
+        }
+    }
+
+    /// Sends the changes between two places, and possibly newer ones. Advances `place`.
+    async fn pass_on(&self, consensus: &Consensus, place: &mut Place, applied: Place) -> Result<(), StorageError> {
+        loop {
+            let (registry, from) = (consensus.registry().clone(), *place);
+            // Read the floor after the changes, because some may have been deleted in the meantime.
+            let read = move || {
+                Ok::<_, StorageError>((registry.changes(from, BATCH_MAX)?, Place::after(registry.history_floor()?)))
+            };
+            let (changes, floor) = blocking(read).await??;
+            let is_all = changes.len() < BATCH_MAX;
+            if from < floor {
+                // The next changes have been deleted from the history, for example because the node was down for a long
+                // time.
+                self.subscribers.interrupt();
+            }
+            for (at, change) in changes {
+                self.subscribers.publish(at, change);
+                *place = at;
+            }
+            if is_all {
+                *place = applied.max(*place);
+                self.subscribers.passed(*place);
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Repeats the search for a cluster until an empty node has one, and reports what the node is waiting for.
+
+use std::time::{Duration, Instant};
+
+use flotilla_raft::{Command, Consensus, Search};
+
+use crate::http::readiness::Readiness;
+use crate::kubernetes::{Installation, Notice};
+use crate::process::config::{Config, LEFT_OUT};
+
+/// How often the peers are asked.
+const ASK_EACH: Duration = Duration::from_millis(500);
+
+/// How long a node may wait for the same reason before this is reported to Kubernetes.
+const REPORTED_AFTER: Duration = Duration::from_secs(30);
+
+/// Returns once a node that has moved may take part. The problem `move_waiting` says what it waits for.
+pub(crate) async fn wait_while_held(consensus: &Consensus) {
+    if consensus.is_held() {
+        tracing::info!(peer_address = consensus.record().peer_address, "this node has a new address; announcing it");
+    }
+    while consensus.is_held() {
+        tokio::time::sleep(ASK_EACH).await;
+    }
+}
+
+/// Brings an empty node into a cluster. Returns at once if the node already has a log.
+pub(crate) async fn join_or_found(
+    consensus: &Consensus,
+    config: &Config,
+    readiness: &Readiness,
+    installation: Option<&Installation>,
+) {
+    let (mut said, mut since, mut reported) = (String::new(), Instant::now(), false);
+    while consensus.is_empty() {
+        let waiting = match attempt(consensus, config, installation).await {
+            Ok(()) => return,
+            Err(waiting) => waiting,
+        };
+        if waiting != said {
+            match config.is_left_out() {
+                true => tracing::warn!("{waiting}"),
+                false => tracing::info!("{waiting}"),
+            }
+            readiness.waits(waiting.clone());
+            (said, since, reported) = (waiting, Instant::now(), false);
+        }
+        if let Some(installation) = installation.filter(|_| !reported && since.elapsed() > REPORTED_AFTER) {
+            let notice = Notice::warning("NoCluster", format!("{}: {said}", consensus.record().name));
+            // The log and the readiness probe say the same.
+            reported = installation.report(&notice, consensus.now_ms()).await.is_ok();
+        }
+        tokio::time::sleep(ASK_EACH).await;
+    }
+}
+
+/// One attempt. The error says what the node is waiting for.
+async fn attempt(consensus: &Consensus, config: &Config, installation: Option<&Installation>) -> Result<(), String> {
+    let left_out = config.is_left_out().then_some(LEFT_OUT);
+    let Search::MayFound(nodes) = consensus.search_cluster(config.initial_cluster_size, left_out).await? else {
+        return Ok(());
+    };
+    if let Some(installation) = installation {
+        match installation.cluster().await {
+            Ok(None) => {}
+            Ok(Some(cluster)) => {
+                return Err(format!(
+                    "the disks of all nodes are empty, but this installation had a cluster before ({cluster}): restore \
+                     the volumes, or delete the ConfigMap whose name ends with -cluster to begin with an empty registry"
+                ));
+            }
+            Err(error) => return Err(format!("waiting for the API server of Kubernetes: {error:#}")),
+        }
+    }
+    let mut names: Vec<&str> = nodes.values().map(|node| node.name.as_str()).collect();
+    names.sort_unstable();
+    tracing::info!(nodes = names.join(", "), "creating a cluster");
+    consensus.found(nodes).await.map_err(|problem| format!("cannot create the cluster: {problem}"))
+}
+
+/// Records this node's zone in the cluster, unless it is already there.
+pub(crate) async fn take_seat(consensus: Consensus, zone: String, task: flotilla_raft::Task) {
+    loop {
+        let members = consensus.members();
+        match members.iter().find(|member| member.id == consensus.node_id()) {
+            Some(own) if own.seat.zone == zone => return task.succeeded(),
+            Some(_) => {
+                let (node, zone) = (consensus.node_id(), zone.clone());
+                let placed = consensus.propose(uuid::Uuid::new_v4(), Command::PlaceNode { node, zone }).await;
+                task.report(placed.map(drop));
+            }
+            // This node has joined, but has not applied that yet.
+            None => {}
+        }
+        tokio::time::sleep(ASK_EACH).await;
+    }
+}

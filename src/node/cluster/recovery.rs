@@ -1,0 +1,273 @@
+//! What an operator asked a node to do with its own data at its next start.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flotilla_raft::network::Dialer;
+use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tag, Tasks, recovery};
+use flotilla_storage::{BlobStore, Digest, StorageError, data_dir, durable_file};
+
+use crate::peers::node_id;
+use crate::process::blocking::blocking;
+use crate::registry::image::{Gap, ImageGraph};
+
+const FILE: &str = "next-start";
+
+/// The end of the text if the node has begun to do it.
+const BEGUN: &str = " begun";
+
+/// After this time, a request no longer counts: the cluster may have a quorum again by then.
+const VALID_FOR: Duration = Duration::from_secs(60 * 60);
+
+/// How long a starting node looks for a majority of its old cluster. After a power cut, all nodes start at the same time.
+const QUORUM_WITHIN: Duration = Duration::from_secs(10);
+
+/// How often to check whether a request still makes sense.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How many rows are read at a time.
+const PAGE: usize = 1000;
+
+/// A change of a node's own data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StartRequest {
+    /// Form a new cluster from this data.
+    Recover,
+    /// Delete everything except blobs, to join a cluster as a new node.
+    Rebuild,
+}
+
+impl StartRequest {
+    const ALL: [(Self, &'static str); 2] = [(Self::Recover, "recover"), (Self::Rebuild, "rebuild")];
+
+    /// Has the node do this at its next start. Blocks.
+    pub(crate) fn request(self, dir: &Path) -> anyhow::Result<()> {
+        self.write(dir, "")
+    }
+
+    /// Withdraws a request. Blocks.
+    pub(crate) fn cancel(dir: &Path) -> anyhow::Result<()> {
+        Ok(durable_file::remove(&dir.join(FILE))?)
+    }
+
+    fn write(self, dir: &Path, suffix: &str) -> anyhow::Result<()> {
+        let (_, name) = Self::ALL.into_iter().find(|(task, _)| *task == self).context("a known task")?;
+        Ok(durable_file::write_atomically(&dir.join(FILE), format!("{name}{suffix}\n").as_bytes())?)
+    }
+
+    /// Whether the node was interrupted while it did this.
+    fn has_begun(dir: &Path) -> anyhow::Result<bool> {
+        Ok(durable_file::read(&dir.join(FILE))?.is_some_and(|text| text.trim_ascii_end().ends_with(BEGUN.as_bytes())))
+    }
+
+    fn requested(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let path = dir.join(FILE);
+        let Some(text) = durable_file::read(&path)? else { return Ok(None) };
+        let text = String::from_utf8_lossy(&text);
+        let begun = text.trim_end().strip_suffix(BEGUN);
+        // Whatever has begun must be finished.
+        if begun.is_none() && std::fs::metadata(&path)?.modified()?.elapsed().is_ok_and(|age| age > VALID_FOR) {
+            tracing::warn!(
+                "ignoring an old request to recover or rebuild this node: run the command again if it is needed"
+            );
+            Self::cancel(dir)?;
+            return Ok(None);
+        }
+        let name = begun.unwrap_or(text.trim_end());
+        let found = Self::ALL.into_iter().find(|(_, known)| *known == name);
+        found.map(|(task, _)| Some(task)).with_context(|| format!("{} names no known task", path.display()))
+    }
+}
+
+/// Whether this node will form a new cluster at its next start. Blocks.
+pub(crate) fn is_recovery_requested(dir: &Path) -> bool {
+    StartRequest::requested(dir).is_ok_and(|task| task == Some(StartRequest::Recover))
+}
+
+/// Withdraws a request to form a new cluster as soon as the old one has a quorum: there would be two clusters.
+pub(crate) fn withdraw_once_healthy(tasks: &Tasks, consensus: Consensus, dir: PathBuf) {
+    tasks.every("recovery request", Duration::ZERO, &(consensus, dir), |(consensus, dir)| async move {
+        // The pause comes first: just after its start, a node does not know whom it reaches.
+        tokio::time::sleep(LOOK_EVERY).await;
+        let has_quorum = consensus.quorum_reachable() && consensus.leader().is_some();
+        let withdraw = move || {
+            if has_quorum && StartRequest::requested(&dir)? == Some(StartRequest::Recover) {
+                StartRequest::cancel(&dir)?;
+                tracing::warn!("ignoring the request to form a new cluster: the cluster has a quorum again");
+            }
+            anyhow::Ok(())
+        };
+        blocking(withdraw).await?
+    });
+}
+
+/// Forms a new cluster if this was requested and the old one has no majority. If this is interrupted, the next start begins
+/// again. Blocks.
+///
+/// # Errors
+/// The data is damaged.
+pub(crate) fn recover_if_requested(
+    dir: &Path,
+    record: NodeRecord,
+    blobs: &BlobStore,
+    dialer: impl FnOnce() -> anyhow::Result<Dialer>,
+) -> anyhow::Result<()> {
+    if StartRequest::requested(dir)? != Some(StartRequest::Recover) {
+        return Ok(());
+    }
+    if !StartRequest::has_begun(dir)? {
+        let (own, dialer) = (node_id::load_or_make(dir)?, dialer()?);
+        tracing::info!("before forming a new cluster, waiting {QUORUM_WITHIN:?} for a majority of the old one");
+        let majority = recovery::majority_runs(dir, own, &dialer, QUORUM_WITHIN);
+        if tokio::runtime::Handle::current().block_on(majority).context("cannot recover the cluster")? {
+            tracing::warn!("ignoring the request to form a new cluster: a majority of the old one is running again");
+            return StartRequest::cancel(dir);
+        }
+        StartRequest::Recover.write(dir, BEGUN)?;
+    }
+    // Lost nodes that come back know the old id. If this node answered to it, they could outvote it.
+    let id = node_id::renew(dir)?;
+    let registry = tokio::runtime::Handle::current().block_on(recovery::secede(dir, id, record));
+    let registry = registry.context("cannot recover the cluster")?;
+    let lost = report_lost(&registry, blobs)?;
+    node_id::leave_cluster(dir)?;
+    tracing::warn!(images_without_all_blobs = lost, "formed a new cluster from the data of this node");
+    StartRequest::cancel(dir)
+}
+
+/// Deletes everything except blobs if this was requested and one of the `peers` has a cluster to join. If this is
+/// interrupted, the next start begins again. Reads nothing that may be damaged. Blocks.
+///
+/// # Errors
+/// A file cannot be deleted.
+pub(crate) fn rebuild_if_requested(
+    dir: &Path,
+    peers: &[String],
+    dialer: impl FnOnce() -> anyhow::Result<Dialer>,
+) -> anyhow::Result<()> {
+    if StartRequest::requested(dir)? != Some(StartRequest::Rebuild) {
+        return Ok(());
+    }
+    if !StartRequest::has_begun(dir)? {
+        let dialer = dialer()?;
+        if !tokio::runtime::Handle::current().block_on(recovery::cluster_runs(peers, &dialer, QUORUM_WITHIN))? {
+            // This may be the last node that knows the images.
+            tracing::error!(
+                "not deleting the log and the state: no node in `peers` answers. Start one, and restart this node"
+            );
+            return Ok(());
+        }
+        StartRequest::Rebuild.write(dir, BEGUN)?;
+    }
+    // First, so that a node with the old id never has an empty log: it would have forgotten its votes.
+    node_id::renew(dir)?;
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        if name == "raft" || name.starts_with("state-") {
+            std::fs::remove_dir_all(entry.path())?;
+        } else if name == "raft.sentinel" {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    durable_file::sync_folder(dir)?;
+    node_id::forget_cluster(dir)?;
+    data_dir::repair(dir)?;
+    tracing::warn!("deleted everything except blobs, to join the cluster as a new node");
+    StartRequest::cancel(dir)
+}
+
+/// Logs each tag whose image is not complete on this disk. Returns their number.
+fn report_lost(registry: &Registry, disk: &BlobStore) -> Result<u64, StorageError> {
+    let mut missing = HashSet::new();
+    each_file(registry, &mut |digest| {
+        if disk.size(&digest)?.is_none() {
+            missing.insert(digest);
+        }
+        Ok(())
+    })?;
+    incomplete_images(registry, &missing, &mut |image, digest| {
+        tracing::error!(image, %digest, "this node lacks a part of an image");
+    })
+}
+
+/// Visits all digests that the nodes of the cluster store as files.
+pub(crate) fn each_file(
+    registry: &Registry,
+    visit: &mut dyn FnMut(Digest) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let mut after = None;
+    loop {
+        let page = registry.file_blobs(after.as_ref(), PAGE)?;
+        page.blobs.into_iter().try_for_each(|(digest, _)| visit(digest))?;
+        after = page.next;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// Reports each tag whose image needs one of the missing digests, with that digest, and each such manifest without a tag.
+/// Returns their number.
+pub(crate) fn incomplete_images(
+    registry: &Registry,
+    missing: &HashSet<Digest>,
+    report: &mut dyn FnMut(&str, Digest),
+) -> Result<u64, StorageError> {
+    let (mut incomplete, mut repository) = (0, None::<RepositoryName>);
+    while let Some(name) = registry.repositories(repository.as_ref().map(RepositoryName::as_str), 1)?.pop() {
+        let mut after = None::<Tag>;
+        loop {
+            let tags = registry.tags(&name, after.as_ref().map(Tag::as_str), PAGE)?;
+            for tag in &tags {
+                let Some(found) = registry.tag(&name, tag)? else { continue };
+                if let Some(digest) = lacks(registry, &name, found.digest, missing)? {
+                    incomplete += 1;
+                    report(&format!("{name}:{tag}"), digest);
+                }
+            }
+            after = tags.last().cloned();
+            if after.is_none() {
+                break;
+            }
+        }
+        let mut after = None::<Digest>;
+        loop {
+            let manifests = registry.manifests_at(&name, u64::MAX, after.as_ref(), PAGE)?;
+            for (digest, record) in &manifests {
+                if record.is_none() || !registry.tags_of(&name, digest, None, 1)?.is_empty() {
+                    continue;
+                }
+                if let Some(needed) = lacks(registry, &name, *digest, missing)? {
+                    incomplete += 1;
+                    report(&format!("{name}@{digest}"), needed);
+                }
+            }
+            after = manifests.last().map(|(digest, _)| *digest);
+            if after.is_none() {
+                break;
+            }
+        }
+        repository = Some(name);
+    }
+    Ok(incomplete)
+}
+
+/// A missing digest that an image needs.
+fn lacks(
+    registry: &Registry,
+    repository: &RepositoryName,
+    image: Digest,
+    missing: &HashSet<Digest>,
+) -> Result<Option<Digest>, StorageError> {
+    let images = ImageGraph::new(registry, repository);
+    let parts = images.parts(images.digests(image)?)?;
+    // An index may name manifests that were deleted, but a tag may not.
+    if parts.gaps.contains(&Gap::Manifest(image)) {
+        return Ok(Some(image));
+    }
+    Ok(parts.held.into_iter().find(|part| missing.contains(part)))
+}

@@ -1,0 +1,54 @@
+//! Passwords and tokens that no change could give an account today. They come from earlier releases, backups or other sites.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::WholeState as _;
+use flotilla_raft::secrets::SecretIndex as _;
+use flotilla_storage::StorageError;
+
+use crate::node::Node;
+use crate::process::problems::{Problem, ProblemKind};
+
+/// The most accounts that are reported.
+const REPORTED_MAX: usize = 20;
+
+/// The accounts with a token of another robot, or with a secret that has ended. Blocks.
+pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> {
+    let registry = node.consensus.registry();
+    let mut found = BTreeMap::new();
+    let mut owners = BTreeMap::new();
+    let disabled = registry.disabled_secrets()?;
+    for robot in node.documents.robots(registry)?.into_iter().map(|robot| robot.content) {
+        for secret in robot.secrets() {
+            let first = owners.entry(secret.plain).or_insert_with(|| robot.name.clone());
+            let (message, whose) = if *first != robot.name {
+                (format!("robot:{first} and robot:{} have the same token", robot.name), "each of them")
+            } else if disabled.contains(&secret.named) {
+                (
+                    format!("robot:{} has a token that has ended at one of two sites, and no longer works", robot.name),
+                    "it",
+                )
+            } else if registry.has_ended(secret.plain)? || registry.has_ended(secret.named)? {
+                (format!("robot:{} has a token that has ended for another robot, or in a backup", robot.name), "it")
+            } else {
+                continue;
+            };
+            let remedy = format!("Give {whose} a new one: run `flotilla robot token NAME` twice");
+            let subject = format!("robot:{}", robot.name);
+            found.insert(subject.clone(), Problem::new(ProblemKind::SecretReused, subject, message, remedy));
+        }
+    }
+    for user in node.documents.users(registry)?.into_iter().map(|user| user.content) {
+        if registry.has_ended(user.secret().named)? {
+            let subject = format!("user:{}", user.name);
+            let how = match disabled.contains(&user.secret().named) {
+                true => "at one of two sites, and no longer works",
+                false => "according to a backup",
+            };
+            let message = format!("{subject} has a password that has ended {how}");
+            let remedy = format!("Run `flotilla user password {0}`, or `flotilla delete user/{0}`", user.name);
+            found.insert(subject.clone(), Problem::new(ProblemKind::SecretReused, subject, message, remedy));
+        }
+    }
+    Ok(found.into_values().take(REPORTED_MAX).collect())
+}

@@ -1,0 +1,275 @@
+//! Problems that only the affected node knows about.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flotilla_raft::WholeState as _;
+
+use super::of_speed::of_speed;
+use super::of_storage::of_storage;
+use super::{EXPIRES_SOON, tasks};
+use crate::access::audit::AuditLog;
+use crate::http::certificate::PortCertificate;
+use crate::node::Node;
+use crate::process::config::Config;
+use crate::process::problems::{Problem, ProblemKind};
+use crate::values::credentials;
+use crate::values::timestamp::{expiry, now};
+
+/// How long DNS may take to learn the new IP address of a node. The caches in Kubernetes need up to a minute.
+const DNS_FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
+
+/// The problems of this node. Blocks.
+pub(super) fn of_node(node: &Node) -> Vec<Problem> {
+    let mut found: Vec<_> =
+        [stopping(node), moved(node), audit(node), damage(node), vanished(node), panicked(node), admission(node)]
+            .into_iter()
+            .flatten()
+            .collect();
+    found.extend(unreached(node));
+    found.extend(too_few_nodes(node));
+    found.extend(of_storage(node));
+    found.extend(of_speed(node));
+    found.extend(node.running.problems());
+    found
+        .extend(node.certificates.clients.as_ref().and_then(|certificate| certificate_name(&node.config, certificate)));
+    for (setting, certificate) in
+        [("tls.cert", &node.certificates.clients), ("admission.tls_cert", &node.certificates.webhooks)]
+    {
+        found.extend(certificate.as_ref().and_then(|certificate| certificate_expiry(setting, certificate)));
+    }
+    found.extend(node.guard.access().refusals().problems());
+    found.extend(node.guard.shares().problems().chain(node.uploads.shortage().problems()));
+    found.extend(node.audit.iter().flat_map(|audit| audit.shortage().problems()));
+    let remedy = "Correct it, check with `flotilla check-config`, and restart the node";
+    found.extend(
+        node.config
+            .flaws
+            .iter()
+            .chain(&node.config.doubts)
+            .map(|flaw| Problem::new(ProblemKind::SettingIneffective, &flaw.key, flaw, remedy)),
+    );
+    found.extend(upstreams(node).chain(upstream_credentials(node)));
+    found.extend(running_images(node));
+    found.extend(failover(node));
+    found.extend(outdated_names(node));
+    found.extend(unknown_authorities(node));
+    found.extend(tasks::failing(node));
+    found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem }).collect()
+}
+
+/// The keyless signers for whom this node has seen a signature of an authority or a log that their root lacks.
+fn unknown_authorities(node: &Node) -> Vec<Problem> {
+    // If the state cannot be read, `of_state` reports that.
+    let signers = node.documents.signers(node.consensus.registry()).unwrap_or_default();
+    let mut found = Vec::new();
+    for signer in signers {
+        let Some(repository) = signer.unknown_authority.seen_in() else { continue };
+        let message = format!(
+            "the root of the signer {} looks out of date: a signature in {repository} claims the signer's identity, but \
+             names a certificate authority or a log that the root lacks",
+            signer.name
+        );
+        let remedy = "Put the current trusted_root.json into the signer's `root`, from Sigstore or GitHub itself. If the root \
+                      is current, the signature is not genuine: delete it";
+        found.push(Problem::new(ProblemKind::RootOutdated, &signer.name, message, remedy));
+    }
+    found
+}
+
+/// A node answers pings until it has finished its requests.
+fn stopping(node: &Node) -> Option<Problem> {
+    node.readiness.is_stopping().then(|| {
+        let (consensus, remedy) = (&node.consensus, "Start it again before you stop another node");
+        let votes = consensus.members().iter().any(|member| member.id == consensus.node_id() && member.voter);
+        Problem {
+            degrades: votes,
+            ..Problem::new(ProblemKind::NodeAway, &node.config.name, "the node is stopping", remedy)
+        }
+    })
+}
+
+fn moved(node: &Node) -> Option<Problem> {
+    let (consensus, name) = (&node.consensus, &node.config.name);
+    if let Some(held) = consensus.why_held() {
+        return Some(Problem::new(ProblemKind::MoveWaiting, name, held.reason, held.remedy).degrading());
+    }
+    let message =
+        format!("the cluster keeps the former name and URL of this node: {}", consensus.why_record_is_refused()?);
+    Some(Problem::new(ProblemKind::SettingIneffective, "name", message, "Correct that, and restart the node"))
+}
+
+fn unreached(node: &Node) -> Option<Problem> {
+    let (consensus, config) = (&node.consensus, &node.config);
+    (consensus.is_unreached() && !node.readiness.is_stopping()).then(|| {
+        let message =
+            format!("the node reaches the leader, but the leader does not reach it at {}", config.peer_advertise);
+        let remedy = format!(
+            "Unless it has just started, compare that address with its `peer_listen`, {}, and check the firewall",
+            config.peer_listen
+        );
+        let votes = consensus.members().iter().any(|member| member.id == consensus.node_id() && member.voter);
+        Problem { degrades: votes, ..Problem::new(ProblemKind::NodeAway, &config.name, message, remedy) }
+    })
+}
+
+fn too_few_nodes(node: &Node) -> Option<Problem> {
+    let (consensus, config) = (&node.consensus, &node.config);
+    let needed = consensus.copies_needed(config.replicas, config.min_copies);
+    let present =
+        consensus.members().iter().filter(|member| !member.seat.draining && consensus.reachable(member.id)).count();
+    (present < needed && consensus.quorum_reachable()).then(|| {
+        let message = format!(
+            "pushes are refused, because `min_copies` asks for {needed} nodes, and only {present} can store blobs"
+        );
+        let remedy =
+            "Bring back the other nodes, cancel a drain with `flotilla node drain NODE --undo`, or lower `min_copies`";
+        Problem::new(ProblemKind::TooFewNodes, &config.name, message, remedy).degrading()
+    })
+}
+
+fn vanished(node: &Node) -> Option<Problem> {
+    let message = match node.blobs.tally().vanished() {
+        0 => return None,
+        1 => "1 blob file has disappeared from the disk".to_owned(),
+        more => format!("{more} blob files have disappeared from the disk"),
+    };
+    let remedy = format!(
+        "The node copies what other nodes have. Find out what deletes files in {}, such as a cleanup job or a virus scanner",
+        node.config.data_dir.join("blobs").display()
+    );
+    Some(Problem::new(ProblemKind::FilesVanished, &node.config.name, message, remedy))
+}
+
+fn panicked(node: &Node) -> Option<Problem> {
+    let message = match crate::process::log::panics() {
+        0 => return None,
+        1 => "the node has panicked once since its start".to_owned(),
+        more => format!("the node has panicked {more} times since its start"),
+    };
+    let remedy = "Report the lines with `panicked` in its log as a bug";
+    Some(Problem::new(ProblemKind::Panicked, &node.config.name, message, remedy))
+}
+
+fn audit(node: &Node) -> Option<Problem> {
+    node.audit.as_ref().is_some_and(AuditLog::is_broken).then(|| {
+        let message = "pushes are refused, because the audit log cannot be written";
+        let remedy = format!("Check the disk and the permissions of {}", node.config.data_dir.join("audit").display());
+        Problem::new(ProblemKind::AuditFailing, &node.config.name, message, remedy).degrading()
+    })
+}
+
+fn admission(node: &Node) -> Option<Problem> {
+    node.config.admission.listen?;
+    if let Some(address) = node.admission.refused_caller() {
+        let message = format!("the only reviews come from {address}, and are refused, so `failurePolicy` decides");
+        let remedy = "If that is the API server, add the address to `admission.callers`";
+        return Some(Problem::new(ProblemKind::PodsUnchecked, &node.config.name, message, remedy));
+    }
+    let message = format!("pods are not checked, so `failurePolicy` decides: {}", node.admission.unavailable()?);
+    Some(Problem::new(
+        ProblemKind::PodsUnchecked,
+        &node.config.name,
+        message,
+        "Let the node catch up, or restore the quorum",
+    ))
+}
+
+fn running_images(node: &Node) -> Option<Problem> {
+    let reason = node.upkeep.why_running_images_are_unprotected()?;
+    let message = format!("retention and eviction may delete images that run in Kubernetes, because {reason}");
+    let remedy = "Upgrade the Helm chart, or give the node an account with the role in docs/running-images.md, which grants \
+                  `list` in all namespaces";
+    Some(Problem::new(ProblemKind::RunningImagesUnprotected, &node.config.name, message, remedy))
+}
+
+fn failover(node: &Node) -> impl Iterator<Item = Problem> {
+    let blocked = node.obstacles.error().map(|error| {
+        let message = format!("a dead node would stay in the Services until Kubernetes notices, for about 50 s: {error}");
+        let remedy = "Check the API server, and upgrade the Helm chart: the nodes need `get` on their pods and `patch` on \
+                      their `pods/status`";
+        Problem::new(ProblemKind::FailoverSlow, &node.config.name, message, remedy)
+    });
+    let undone = node.obstacles.undone().into_iter().map(|pod| {
+        let message = format!("{pod} does not answer, but its kubelet has put it back into the Services");
+        let remedy = "Check the network between the pods, port 7000, and NetworkPolicies. Until then, pushes that reach it may fail";
+        Problem::new(ProblemKind::PodCutOff, pod, message, remedy)
+    });
+    blocked.into_iter().chain(undone)
+}
+
+fn outdated_names(node: &Node) -> impl Iterator<Item = Problem> {
+    node.consensus.hinted_for(DNS_FOLLOWS_WITHIN).into_iter().map(|(address, socket)| {
+        let message = format!("the node that advertises {address} only answers at {socket}");
+        let remedy =
+            "Make the name resolve to that IP address. Otherwise, the nodes may not find each other after a restart";
+        Problem::new(ProblemKind::NameOutdated, address, message, remedy)
+    })
+}
+
+fn upstreams(node: &Node) -> impl Iterator<Item = Problem> {
+    // A node that cannot read its state stops.
+    node.fetcher.outages().unwrap_or_default().into_iter().map(|(registry, error)| {
+        let (kind, remedy) = match error.is_limit() {
+            true => (ProblemKind::UpstreamLimiting, "Wait, or give the upstream `credentials` with a higher limit"),
+            false => {
+                (ProblemKind::UpstreamFailing, "Check that registry, and `url`, `ca` and `credentials` of the upstream")
+            }
+        };
+        Problem::new(kind, &registry, error.to_string(), remedy)
+    })
+}
+
+/// Pulls only read the credentials when an upstream asks for a login, which may be long after they were set.
+fn upstream_credentials(node: &Node) -> Vec<Problem> {
+    let upstreams = node.documents.upstreams().all(node.consensus.registry()).unwrap_or_default();
+    let reasons = upstreams.iter().filter_map(|upstream| {
+        let source = upstream.credentials.as_ref()?;
+        Some((source, (upstream.registry(), credentials::why_unreadable(source, &upstream.host())?)))
+    });
+    let problems = BTreeMap::from_iter(reasons).into_iter().map(|(source, (registry, reason))| {
+        let message = format!("the credentials for {registry} are unusable: {reason:#}");
+        let remedy = "Provide them on every node, or remove `credentials` from the upstream. Until then, requests that need a \
+                      login or a token fail";
+        Problem::new(ProblemKind::UpstreamFailing, source.display().to_string(), message, remedy)
+    });
+    problems.collect()
+}
+
+fn damage(node: &Node) -> Option<Problem> {
+    let message = match node.upkeep.scrub_status().damaged {
+        0 => return None,
+        1 => "1 damaged blob file was set aside, to be replaced from another node".to_owned(),
+        more => format!("{more} damaged blob files were set aside, to be replaced from other nodes"),
+    };
+    let remedy = "Check the disk, then verify all files with `flotilla scrub run`";
+    Some(Problem::new(ProblemKind::DamageFound, &node.config.name, message, remedy))
+}
+
+fn certificate_expiry(setting: &str, certificate: &PortCertificate) -> Option<Problem> {
+    let ends = Duration::from_secs(certificate.ends_at());
+    (!ends.is_zero() && ends < now() + EXPIRES_SOON).then(|| {
+        let message = format!("the certificate in `{setting}` {}", expiry(ends));
+        Problem::new(ProblemKind::CertificateExpiring, setting, message, "Replace its files. The node needs no restart")
+    })
+}
+
+/// The problem of a certificate for the client port that lacks a configured name.
+pub(crate) fn certificate_name(config: &Config, certificate: &PortCertificate) -> Option<Problem> {
+    let (mut names, remedy) = match config.tls.files() {
+        // Clients use the name of a Service or a proxy, which the node does not know.
+        Some(_) if config.kubernetes_release.is_some() || !config.trusted_proxies.is_empty() => return None,
+        Some(_) => (
+            vec![reqwest::Url::parse(&config.advertise_url).ok()?.host_str()?.to_owned()],
+            "Get a certificate for this name, or set `advertise_url` to the URL that clients use",
+        ),
+        // A host name without a domain is among the defaults, and nobody has asked for it.
+        None => (
+            config.tls.names.iter().filter(|name| name.contains('.')).cloned().collect(),
+            "The cluster's authority may not issue it. Correct `tls.names`, or replace the authority (docs/cluster-secret.md)",
+        ),
+    };
+    names.retain(|name| !certificate.is_valid_for(&name.replace('*', "any")));
+    let message = format!("the certificate is not valid for {}", names.join(", "));
+    (!names.is_empty()).then(|| Problem::new(ProblemKind::CertificateName, &config.name, message, remedy))
+}

@@ -1,0 +1,135 @@
+//! Problems in the replicated state, which all nodes see alike.
+
+use bytesize::ByteSize;
+use flotilla_raft::{BLOCKS_MAX, DOCUMENTS_MAX, WholeState as _, level};
+use flotilla_storage::StorageError;
+
+use super::EXPIRES_SOON;
+use super::of_accounts::reused_secrets;
+use crate::node::Node;
+use crate::node::cluster::surplus;
+use crate::process::problems::{Problem, ProblemKind};
+use crate::values::timestamp::{expiry, now};
+
+/// The most exceptions of one policy that are reported.
+const EXCEPTIONS_MAX: usize = 10;
+
+/// The problems of the state. Blocks.
+pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
+    let mut found = quotas(node)?;
+    found.extend(node.hooks.problems()?);
+    found.extend(node.upkeep.reporters().problems()?);
+    found.extend(node.follows.problems()?);
+    found.extend(node.declared.problems());
+    found.extend(node.upkeep.running_images_unknown()?);
+    found.extend(surplus::problem(&node.consensus));
+    found.extend(ending_exceptions(node)?);
+    found.extend(outdated_roots(node)?);
+    for (robot, ends) in
+        node.guard.access().robot_expiries().into_iter().filter(|(_, ends)| *ends < now() + EXPIRES_SOON)
+    {
+        let (name, message) =
+            (robot.trim_start_matches("robot:"), format!("the last token of {robot} {}", expiry(ends)));
+        let remedy = format!("Get a new one with `flotilla robot token {name}`, or run `flotilla delete robot/{name}`");
+        found.push(Problem::new(ProblemKind::RobotExpiring, &robot, message, remedy));
+    }
+    found.extend(reused_secrets(node)?);
+    for (name, flaw) in node.documents.flaws(node.consensus.registry())? {
+        let remedy = format!("Correct what `flotilla get {name}` prints, and apply it again");
+        found.push(Problem::new(ProblemKind::DocumentIneffective, &name, format!("{name}: {flaw}"), remedy));
+    }
+    let mut names = node.documents.names(node.consensus.registry())?;
+    if node.consensus.level() >= level::ENDED_SECRETS {
+        names.retain(|name| name.kind() != "revocations");
+    }
+    let blocks = names.iter().filter(|name| name.kind() == "block").count();
+    found.extend(document_limits(names.len() - blocks, blocks, node.consensus.level()));
+    found.extend(node.consensus.upgrade_waits_for().map(|reason| {
+        let remedy =
+            "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
+        Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy)
+    }));
+    Ok(found)
+}
+
+fn ending_exceptions(node: &Node) -> Result<Vec<Problem>, StorageError> {
+    let (now_ms, mut found) = (node.consensus.now_ms(), Vec::new());
+    let soon_ms = now_ms + EXPIRES_SOON.as_secs() * 1000;
+    for policy in node.documents.policies_at(node.consensus.registry(), node.consensus.applied_index())? {
+        for (rule, exception) in policy.exceptions().filter(|(_, it)| it.has_ended(soon_ms)).take(EXCEPTIONS_MAX) {
+            let (name, verb) =
+                (policy.name_of(rule, exception), if exception.has_ended(now_ms) { "has ended" } else { "ends soon" });
+            let remedy =
+                "Extend its `until`, or remove it. `flotilla running` shows the images that it still applies to";
+            found.push(Problem::new(
+                ProblemKind::ExceptionEnding,
+                &name,
+                format!("an exception {verb}: {name}"),
+                remedy,
+            ));
+        }
+    }
+    Ok(found)
+}
+
+fn outdated_roots(node: &Node) -> Result<Vec<Problem>, StorageError> {
+    let signers = node.documents.signers(node.consensus.registry())?;
+    let outdated = signers.iter().filter_map(|signer| {
+        let reason = signer.identity()?.root.why_outdated(now() + EXPIRES_SOON)?;
+        let message = format!("the root of the signer {} looks out of date: {reason}", signer.name);
+        let remedy =
+            "Put the current trusted_root.json into the signer's `root`. Otherwise, new signatures may not count";
+        Some(Problem::new(ProblemKind::RootOutdated, &signer.name, message, remedy))
+    });
+    Ok(outdated.collect())
+}
+
+/// The limits of which more than 90 % are used. `others` is the number of documents that are not blocks.
+fn document_limits(others: usize, blocks: usize, level: u32) -> Vec<Problem> {
+    let check = |subject: &str, count: usize, limit: usize, remedy: &str| {
+        let message = format!("there are {count} {subject}; beyond {limit}, new ones are refused");
+        (count > limit - limit / 10).then(|| Problem::new(ProblemKind::DocumentsNearlyFull, subject, message, remedy))
+    };
+    let delete = "Delete users, robots or policies that are no longer needed: `flotilla get` lists them";
+    if level < level::BLOCK_ROOM {
+        let remedy =
+            format!("{delete}. Until the upgrade is complete, this limit can also keep you from blocking an image");
+        return Vec::from_iter(check("documents", others + blocks, DOCUMENTS_MAX, &remedy));
+    }
+    let unblock = "Lift blocks that are no longer needed with `flotilla unblock`";
+    [check("documents", others, DOCUMENTS_MAX, delete), check("blocks", blocks, BLOCKS_MAX, unblock)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
+    let mut found = Vec::new();
+    for quota in node.consensus.rules().all_quotas() {
+        let Ok(covered) = quota.repositories.replace("**", "any").parse() else { continue };
+        let used = node.consensus.registry().used_bytes(quota, &covered)?;
+        // A cache is meant to be full: it evicts images by itself.
+        if used > quota.bytes - quota.bytes / 10 && node.fetcher.check_push(&covered).is_ok() {
+            let message =
+                format!("{} uses {} of its quota of {}", quota.repositories, ByteSize(used), ByteSize(quota.bytes));
+            let remedy = "Delete images, or raise the limit in the document that `flotilla get retention` prints";
+            found.push(Problem::new(ProblemKind::QuotaNearlyFull, &quota.repositories, message, remedy));
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_count_apart_from_other_documents_once_they_have_room_of_their_own() {
+        let subjects = |others, blocks, level| -> Vec<String> {
+            document_limits(others, blocks, level).into_iter().map(|problem| problem.subject).collect()
+        };
+        assert_eq!(subjects(500, 401, level::BLOCK_ROOM - 1), ["documents"]);
+        assert!(subjects(900, 900, level::BLOCK_ROOM).is_empty());
+        assert_eq!(subjects(901, 901, level::BLOCK_ROOM), ["documents", "blocks"]);
+    }
+}

@@ -1,0 +1,116 @@
+//! Problems with the room for this node's blobs.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use bytesize::ByteSize;
+
+use crate::node::Node;
+use crate::process::problems::{Problem, ProblemKind, disk_errors};
+use crate::registry::maintenance::StorageSize;
+
+/// A disk is nearly full below this multiple of `min_free`. The alert uses the same number.
+const NEARLY_FULL: u64 = 4;
+
+/// Storage is nearly full when blobs use more than this percentage of their room.
+const STORAGE_NEARLY_FULL: u64 = 90;
+
+/// The part of a machine's disk that should stay free, in percent. By default, the kubelet evicts pods below 10.
+const SHARED_FREE: u64 = 15;
+
+const DELETE: &str = "delete images: `flotilla repository list --sort size` shows the largest, and \
+    `flotilla repository delete --erase NAME` keeps no history of one, even if it is deleted already";
+
+/// The problems of this node's disk. Blocks.
+pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
+    let (name, store, size) = (&node.config.name, node.blobs.disk(), node.upkeep.storage_size());
+    let enlarge = if node.config.storage_limit.is_some() {
+        "Raise `storage_limit`"
+    } else {
+        "Enlarge the volumes (docs/install/operate.md)"
+    };
+    let mut found = Vec::from_iter(storage(name, size, store.used_bytes(), store.is_at_limit(), enlarge));
+    found.extend(disk_errors::recent().map(|error| {
+        let remedy = "Check the disk, and that the node's user owns everything in `data_dir`";
+        Problem::new(ProblemKind::DiskFailing, name, format!("a disk error made a request fail: {error}"), remedy)
+    }));
+    // If the disk does not say, the task that holds its reserve fails.
+    let Ok(free) = store.free_bytes() else { return found };
+    found.extend(disk(name, ByteSize(free), ByteSize(store.used_bytes()), node.config.min_free));
+    if let (Some(volume), Ok(capacity)) = (size.volume, store.capacity_bytes()) {
+        found.extend(shared_disk(name, volume, capacity, free, is_on_disk_of_kubelet(&node.config.data_dir)));
+    }
+    found
+}
+
+/// `used` is the size of the blobs.
+fn disk(name: &str, free: ByteSize, used: ByteSize, min_free: ByteSize) -> Option<Problem> {
+    let remedy = if free + used < min_free {
+        "Lower `min_free`, or enlarge the disk. Deleting images would not free enough".to_owned()
+    } else {
+        format!("Enlarge the disk, or {DELETE}")
+    };
+    if free < min_free {
+        let message =
+            format!("pushes are refused, because the disk is too full: {free} are free, and `min_free` is {min_free}");
+        return Some(Problem::new(ProblemKind::DiskFull, name, message, remedy).degrading());
+    }
+    let message = format!("only {free} of disk space are free; below {min_free}, pushes will be refused");
+    (free.0 / NEARLY_FULL < min_free.0).then(|| Problem::new(ProblemKind::DiskNearlyFull, name, message, remedy))
+}
+
+fn storage(name: &str, size: StorageSize, used: u64, is_at_limit: bool, enlarge: &str) -> Option<Problem> {
+    let room = size.limit.or(size.volume)?;
+    let (usage, remedy) =
+        (format!("blobs use {} of {}", ByteSize(used), ByteSize(room)), format!("{enlarge}, or {DELETE}"));
+    if is_at_limit {
+        let message = format!("pushes that do not fit are refused: {usage}");
+        return Some(Problem::new(ProblemKind::StorageFull, name, message, remedy).degrading());
+    }
+    let message = match size.limit {
+        Some(_) => format!("{usage}; beyond that, pushes will be refused"),
+        None => format!("{usage}, the size of the volume. The node does not enforce it unless `storage_limit` is set"),
+    };
+    (used > room / 100 * STORAGE_NEARLY_FULL)
+        .then(|| Problem::new(ProblemKind::StorageNearlyFull, name, message, remedy))
+}
+
+/// A file system that is much larger than the volume is shared, too. All sizes are in bytes.
+fn shared_disk(name: &str, volume: u64, capacity: u64, free: u64, is_of_kubelet: bool) -> Option<Problem> {
+    let is_shared = is_of_kubelet || capacity / 2 > volume;
+    (is_shared && free < capacity / 100 * SHARED_FREE).then(|| {
+        let message = format!(
+            "the volume shares a disk of which only {} of {} are free. If it fills up further, Kubernetes may evict pods",
+            ByteSize(free),
+            ByteSize(capacity)
+        );
+        Problem::new(ProblemKind::SharedDiskLow, name, message, format!("Free space on the machine, or {DELETE}"))
+    })
+}
+
+/// In a pod, `/etc/hosts` is a file in the kubelet's directory, whose disk the kubelet watches.
+fn is_on_disk_of_kubelet(dir: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    device(dir).is_some_and(|own| Some(own) == device(Path::new("/etc/hosts")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleting_images_is_only_advised_if_it_can_help() {
+        let remedy = |used| disk("n1", ByteSize::gib(1), ByteSize::gib(used), ByteSize::gib(5)).unwrap().remedy;
+        assert!(remedy(10).contains("delete images") && remedy(3).starts_with("Lower `min_free`"));
+    }
+
+    #[test]
+    fn a_shared_disk_is_reported_before_the_kubelet_evicts_pods() {
+        let is_low = |capacity: u64, free: u64, is_of_kubelet| {
+            shared_disk("n1", 20 << 30, capacity << 30, free << 30, is_of_kubelet).is_some()
+        };
+        assert!(is_low(100, 14, false) && !is_low(100, 16, true));
+        assert!(!is_low(20, 2, false), "a disk of its own");
+        assert!(is_low(20, 2, true), "a small machine");
+    }
+}

@@ -1,0 +1,73 @@
+//! The background tasks of this node, as operators see them.
+
+use std::time::{Duration, SystemTime};
+
+use flotilla_raft::TaskRecord;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::node::Node;
+use crate::process::problems::{Problem, ProblemKind};
+use crate::values::timestamp::duration;
+
+/// A task is a problem once its rounds have failed for this long. A single round fails in every election.
+const FAILING_FOR: Duration = Duration::from_secs(5);
+
+/// How long after it is ready a node of release 0.12.1 has counted the blobs that it caught up with, and reported that.
+const COUNTED_AFTER: Duration = Duration::from_secs(2);
+
+/// A background task of a node. Times are in RFC 3339 format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TaskStatus {
+    pub(crate) node: String,
+    pub(crate) name: String,
+    /// When it last finished some work; null if it has had none since the node started.
+    pub(crate) last_success: Option<String>,
+    /// When it last failed.
+    pub(crate) last_failure: Option<String>,
+    /// Why it last failed.
+    pub(crate) last_error: Option<String>,
+}
+
+/// All tasks of this node.
+pub(super) fn statuses(node: &Node) -> Vec<TaskStatus> {
+    let text = |time: SystemTime| humantime::format_rfc3339_seconds(time).to_string();
+    let status = |(name, record): (&str, TaskRecord)| {
+        let (last_failure, last_error) = record.last_error.map(|(time, error)| (text(time), error)).unzip();
+        let last_success = record.last_success.map(text);
+        TaskStatus { node: node.config.name.clone(), name: name.to_owned(), last_success, last_failure, last_error }
+    };
+    records(node).map(status).collect()
+}
+
+/// Whether a node is not ready, or became so a moment ago. Release 0.12.1 reports no missing blobs then, whatever it lacks, and
+/// only its tasks show this. Older releases list no tasks.
+pub(crate) fn has_just_started(tasks: &[TaskStatus], node: &str) -> bool {
+    let task = |name: &str| tasks.iter().find(|task| task.node == node && task.name == name);
+    let succeeded = |name: &str| humantime::parse_rfc3339(task(name)?.last_success.as_ref()?).ok();
+    let Some((ready, counted)) = succeeded("start").zip(succeeded("repair")) else { return task("start").is_some() };
+    // If its clock was set back, the start is not recent.
+    counted.duration_since(ready).is_ok_and(|since| since < COUNTED_AFTER)
+        || ready.duration_since(counted).is_ok_and(|before| before <= COUNTED_AFTER)
+}
+
+/// The tasks that keep failing or hang. Without a quorum many do, which tells nothing new.
+pub(super) fn failing(node: &Node) -> impl Iterator<Item = Problem> {
+    records(node).filter(|_| node.consensus.quorum_reachable()).filter_map(|(name, record)| {
+        if let Some(taken) = record.hangs_for() {
+            let message = format!("the task \"{name}\" hangs: it has been busy for {}", duration(taken));
+            let remedy = "Check the disk and the mounts of this node, and its log. If they are fine, restart it, and report a bug";
+            return Some(Problem::new(ProblemKind::TaskFailing, name, message, remedy));
+        }
+        let (last, error) = record.last_error?;
+        let is_lasting = record.has_crashed || last.duration_since(record.failing_since?).ok()? >= FAILING_FOR;
+        let remedy = "Fix the cause. `flotilla status --tasks` shows when the task last succeeded";
+        is_lasting.then(|| {
+            Problem::new(ProblemKind::TaskFailing, name, format!("the task \"{name}\" fails: {error}"), remedy)
+        })
+    })
+}
+
+fn records(node: &Node) -> impl Iterator<Item = (&'static str, TaskRecord)> {
+    node.tasks.records().into_iter().chain(node.consensus.tasks().records())
+}

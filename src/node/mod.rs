@@ -1,0 +1,171 @@
+//! A running node: [`Node`] connects its parts, and all ports share it. [`cluster`] founds, leaves and recovers a cluster, and
+//! [`health`] looks for problems.
+//!
+//! It **never** opens a port or decides in which order the parts start: `server/` does.
+
+pub(crate) mod cluster;
+pub(crate) mod health;
+
+use std::sync::Arc;
+
+use actix_web::web::Data;
+use flotilla_raft::{Consensus, Tasks};
+
+use crate::access::Access;
+use crate::access::audit::AuditLog;
+use crate::admission::Admission;
+use crate::admission::workloads::Running;
+use crate::blobs::Blobs;
+use crate::cache::Fetcher;
+use crate::documents::in_force::InForce;
+use crate::events::hooks::Hooks;
+use crate::events::watch::Feed;
+use crate::http::certificate::PortCertificate;
+use crate::http::error::HttpError;
+use crate::http::freshness::Freshness;
+use crate::http::guard::Guard;
+use crate::http::readiness::Readiness;
+use crate::http::record::RequestMetrics;
+use crate::kubernetes::{Declared, Installation, Kubernetes, Obstacles};
+use crate::node::cluster::leaving::Departure;
+use crate::node::cluster::settings::MemberSettings;
+use crate::peers::client::PeerClient;
+use crate::peers::secret::ClusterSecret;
+use crate::process::config::{Auth, Config};
+use crate::process::problems::Problems;
+use crate::registry::maintenance::Upkeep;
+use crate::registry::oci::Oci;
+use crate::registry::uploads::Uploads;
+use crate::second_site::Follows;
+use crate::trust::inspection::Inspector;
+
+/// A running node.
+pub(crate) struct Node {
+    pub(crate) config: Arc<Config>,
+    pub(crate) consensus: Consensus,
+    /// Calls the other nodes.
+    pub(crate) peers: PeerClient,
+    pub(crate) documents: InForce,
+    pub(crate) secret: ClusterSecret,
+    pub(crate) certificates: Certificates,
+    pub(crate) readiness: Readiness,
+    /// Whether this node is about to stop.
+    pub(crate) departure: Departure,
+    /// The background tasks, except those of the Raft group, which stop later.
+    pub(crate) tasks: Tasks,
+    pub(crate) problems: Problems,
+    /// What the members are configured with.
+    pub(crate) settings: MemberSettings,
+    pub(crate) blobs: Blobs,
+    pub(crate) uploads: Uploads,
+    pub(crate) upkeep: Upkeep,
+    /// The Distribution API.
+    pub(crate) oci: Arc<Oci>,
+    /// Fetches images of other registries.
+    pub(crate) fetcher: Fetcher,
+    pub(crate) admission: Arc<Admission>,
+    /// Reads signatures, scans and SBOMs for people.
+    pub(crate) inspector: Inspector,
+    /// Knows what runs in Kubernetes.
+    pub(crate) running: Running,
+    pub(crate) guard: Data<Guard>,
+    pub(crate) feed: Feed,
+    pub(crate) hooks: Hooks,
+    /// Copies the repositories of other sites.
+    pub(crate) follows: Follows,
+    /// The metrics of the client port.
+    pub(crate) requests: RequestMetrics,
+    /// The audit log, unless clients need not log in.
+    pub(crate) audit: Option<AuditLog>,
+    /// The Helm release that this node belongs to, if any.
+    pub(crate) installation: Option<Installation>,
+    /// What has become of the documents that its ConfigMap declares.
+    pub(crate) declared: Declared,
+    /// What keeps the pods of dead nodes in its Services.
+    pub(crate) obstacles: Obstacles,
+}
+
+/// The certificates of a node's ports.
+pub(crate) struct Certificates {
+    /// `None` without HTTPS.
+    pub(crate) clients: Option<Arc<PortCertificate>>,
+    /// `None` if the webhooks are not served.
+    pub(crate) webhooks: Option<Arc<PortCertificate>>,
+}
+
+impl Node {
+    /// Connects the parts. `kubernetes` is the API server, if there is one.
+    pub(crate) fn new(
+        blobs: Blobs,
+        secret: ClusterSecret,
+        certificates: Certificates,
+        audit: Option<AuditLog>,
+        kubernetes: Option<Kubernetes>,
+        installation: Option<Installation>,
+    ) -> Self {
+        let (config, consensus) = (blobs.config().clone(), blobs.consensus().clone());
+        let (readiness, tasks, requests) = (Readiness::default(), Tasks::default(), RequestMetrics::default());
+        let documents = InForce::default();
+        let uploads = Uploads::new(blobs.clone());
+        let upkeep =
+            Upkeep::new(blobs.clone(), documents.clone(), readiness.clone(), kubernetes.clone(), installation.clone());
+        let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone(), documents.clone()));
+        let fetcher = Fetcher::new(blobs.clone(), oci.clone(), upkeep.clone());
+        let needs_login = config.auth != Auth::Off;
+        let issuer = kubernetes.clone().filter(|_| needs_login);
+        let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), &config, issuer);
+        let admission = Arc::new(Admission::new(
+            config.clone(),
+            consensus.clone(),
+            oci.clone(),
+            documents.clone(),
+            readiness.clone(),
+            fetcher.clone(),
+        ));
+        let tls = certificates.clients.clone();
+        let guard =
+            Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
+        Self {
+            running: Running::new(
+                blobs.clone(),
+                oci.clone(),
+                fetcher.clone(),
+                admission.clone(),
+                kubernetes,
+                upkeep.reporters().clone(),
+            ),
+            inspector: Inspector::new(consensus.clone(), oci.clone(), upkeep.clone()),
+            admission,
+            guard: Data::new(guard),
+            departure: Departure::default(),
+            problems: Problems::default(),
+            settings: MemberSettings::default(),
+            feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
+            hooks: Hooks::new(consensus.clone(), blobs.peers().clone(), documents.clone(), config.clone()),
+            follows: Follows::new(blobs.clone(), oci.clone(), upkeep.clone()),
+            peers: blobs.peers().clone(),
+            config,
+            consensus,
+            documents,
+            secret,
+            certificates,
+            readiness,
+            tasks,
+            blobs,
+            uploads,
+            upkeep,
+            oci,
+            fetcher,
+            requests,
+            audit,
+            installation,
+            declared: Declared::default(),
+            obstacles: Obstacles::default(),
+        }
+    }
+
+    /// See [`Freshness::catch_up`].
+    pub(crate) async fn catch_up(&self) -> Result<Freshness, HttpError> {
+        Freshness::catch_up(&self.consensus).await
+    }
+}

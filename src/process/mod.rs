@@ -1,0 +1,13 @@
+//! What the program needs as a process, whichever feature runs: its [`config`], its [`log`], the list of its [`problems`], [`signals`],
+//! threads for [`blocking`] work, and [`outgoing`] HTTP connections.
+//!
+//! It **never** knows about an image, a repository or a document.
+
+pub(crate) mod blocking;
+pub(crate) mod config;
+pub(crate) mod log;
+pub(crate) mod name_service;
+pub(crate) mod outgoing;
+pub(crate) mod problems;
+pub(crate) mod request_id;
+pub(crate) mod signals;

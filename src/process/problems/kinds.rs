@@ -1,0 +1,161 @@
+//! The kinds of problems. Their names are permanent: scripts, metrics and alerts use them.
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal,)+) => {
+        /// What is wrong. Each kind has a row in docs/troubleshooting.md and an alert in the Helm chart.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum ProblemKind {
+            $($(#[$doc])* $kind,)+
+        }
+
+        impl ProblemKind {
+            pub(crate) const ALL: &[Self] = &[$(Self::$kind,)+];
+
+            /// The name that users see.
+            pub(crate) fn name(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $name,)+
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    /// Fewer than a majority of the voters can reach each other, or they have no leader.
+    NoQuorum = "no_quorum",
+    /// A node does not answer, or is stopping.
+    NodeAway = "node_away",
+    /// A node came back with an empty disk, or with an older copy of it.
+    DiskLost = "disk_lost",
+    /// A node has a new `peer_advertise`, and waits for the leader or for an operator.
+    MoveWaiting = "move_waiting",
+    /// A voter is more than 1,000 log entries behind.
+    NodeBehind = "node_behind",
+    /// A node lacks blobs that it should have.
+    CopiesMissing = "copies_missing",
+    /// A node is catching up, or comparing its blobs after its start or a change of the members or the settings.
+    CopiesUnchecked = "copies_unchecked",
+    /// A node that `replicas` no longer includes has stopped, but has blobs that the others need.
+    SurplusNodeNeeded = "surplus_node_needed",
+    /// A node has less than `min_free` left, and refuses pushes.
+    DiskFull = "disk_full",
+    /// The blobs of a node have reached `storage_limit` or the size of its volume, so it refuses pushes.
+    StorageFull = "storage_full",
+    /// There is a quorum, but fewer nodes than `min_copies` can store blobs, so pushes are refused.
+    TooFewNodes = "too_few_nodes",
+    /// A node cannot write its audit log, and refuses pushes.
+    AuditFailing = "audit_failing",
+    /// A node has less than four times `min_free` left.
+    DiskNearlyFull = "disk_nearly_full",
+    /// The blobs of a node use more than 90 % of `storage_limit` or of the size of its volume.
+    StorageNearlyFull = "storage_nearly_full",
+    /// A volume in Kubernetes shares a disk of which less than 15 % is free.
+    SharedDiskLow = "shared_disk_low",
+    /// A node has found damaged blob files since its last scrub began.
+    DamageFound = "damage_found",
+    /// In the last minute, a request has failed because of an error of the disk.
+    DiskFailing = "disk_failing",
+    /// In the last day, blob files have disappeared that the node did not delete.
+    FilesVanished = "files_vanished",
+    /// Syncs of the log take so long that elections may fail.
+    DiskSlow = "disk_slow",
+    /// Another node takes longer to answer than the interval of heartbeats.
+    LinkSlow = "link_slow",
+    /// An upstream does not answer or refuses this registry, or its credentials cannot be read.
+    UpstreamFailing = "upstream_failing",
+    /// An upstream limits the requests of this registry.
+    UpstreamLimiting = "upstream_limiting",
+    /// For ten seconds, a hook could not run or its receiver has not accepted an event; or it is five minutes behind.
+    HookFailing = "hook_failing",
+    /// In the last day, a hook has missed events that were no longer kept.
+    HookGap = "hook_gap",
+    /// A follower has failed to start or to continue for ten seconds, or is five minutes behind its source.
+    FollowBehind = "follow_behind",
+    /// A follower waits for a decision or a permission, or both sites lead, or neither does.
+    FollowStopped = "follow_stopped",
+    /// In the last ten minutes, logins failed for a reason that an operator can fix.
+    LoginsRefused = "logins_refused",
+    /// In the last ten minutes, one client has filled something that all share, and had to give way.
+    ClientOverShare = "client_over_share",
+    /// The last token of a robot has expired, or expires within a week.
+    RobotExpiring = "robot_expiring",
+    /// Two robots have the same token, or an account has a password or token that has ended.
+    SecretReused = "secret_reused",
+    /// An image in use will soon be refused, because its attestation becomes older than a policy allows.
+    AttestationExpiring = "attestation_expiring",
+    /// An exception in a policy has ended, or ends within a week.
+    ExceptionEnding = "exception_ending",
+    /// An exception in a policy applies to no pod or workload.
+    ExceptionUnused = "exception_unused",
+    /// The trusted root of a keyless signer may lack the certificate authority that is in use, or will be within a week.
+    RootOutdated = "root_outdated",
+    /// A certificate has expired, or expires within a week.
+    CertificateExpiring = "certificate_expiring",
+    /// The certificate of a node is not valid for a name that it was configured with.
+    CertificateName = "certificate_name",
+    /// More than 90 % of a quota is used.
+    QuotaNearlyFull = "quota_nearly_full",
+    /// More than 90 % of the documents, or of the blocks, that a cluster can have exist.
+    DocumentsNearlyFull = "documents_nearly_full",
+    /// A stored document has a part without effect, or cannot be read.
+    DocumentIneffective = "document_ineffective",
+    /// The ConfigMap with the declared documents has a mistake or cannot be read, so none of its changes is applied.
+    DocumentsRefused = "documents_refused",
+    /// A declared change waits for the upgrade to be complete.
+    DocumentWaiting = "document_waiting",
+    /// A declared document is not in force as it is declared: it was skipped, or changed by hand since.
+    DocumentDiffers = "document_differs",
+    /// A value in a node's configuration does not do what it seems to.
+    SettingIneffective = "setting_ineffective",
+    /// A node cannot decide on pods, so `failurePolicy` does.
+    PodsUnchecked = "pods_unchecked",
+    /// A node may not list pods, workloads or their revisions, so retention and eviction may delete images that run.
+    RunningImagesUnprotected = "running_images_unprotected",
+    /// A node of the Helm chart may not list pods and workloads, so retention and eviction delete nothing.
+    RunningImagesUnknown = "running_images_unknown",
+    /// Another Kubernetes cluster does not report what it runs, so retention is paused.
+    ClusterSilent = "cluster_silent",
+    /// A node cannot take the pod of a dead node out of the Services.
+    FailoverSlow = "failover_slow",
+    /// A node does not answer the others, but its kubelet keeps its pod in the Services.
+    PodCutOff = "pod_cut_off",
+    /// For two minutes, a node has answered at its IP address but not under its name.
+    NameOutdated = "name_outdated",
+    /// The clocks of two nodes differ by 5 s or more.
+    ClockDiffers = "clock_differs",
+    /// The nodes do not all have the same secret file.
+    SecretsDiffer = "secrets_differ",
+    /// The nodes have different values for a setting on which a promise depends.
+    SettingsDiffer = "settings_differ",
+    /// A node has panicked since its start.
+    Panicked = "panicked",
+    /// A background task keeps failing, or hangs.
+    TaskFailing = "task_failing",
+    /// An upgrade is not complete, so nodes can still go back.
+    UpgradeWaiting = "upgrade_waiting",
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_a_row_for_each_problem_and_names_an_alert_that_covers_it() {
+        let (_, section) = include_str!("../../../docs/troubleshooting.md").split_once("\n## Problems\n").unwrap();
+        let rows = section.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| `"));
+        let rows: Vec<Vec<_>> =
+            rows.map(|row| row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect()).collect();
+        let names: Vec<_> = ProblemKind::ALL.iter().map(|kind| kind.name()).collect();
+        assert_eq!(rows.iter().map(|row| row[1]).collect::<Vec<_>>(), names);
+
+        let mut covered = Vec::new();
+        for alert in include_str!("../../../deploy/chart/templates/alerts.yaml").split("- alert: ") {
+            let lists = ["name=~\"", "problem: \""].iter().flat_map(|before| alert.split(before).skip(1));
+            let problems = lists.flat_map(|rest| rest.split('"').next().unwrap().split('|'));
+            covered.extend(problems.map(|problem| (problem, alert.lines().next().unwrap())));
+        }
+        covered.sort_by_key(|(problem, _)| names.iter().position(|name| name == problem));
+        assert_eq!(rows.iter().map(|row| (row[1], row[4])).collect::<Vec<_>>(), covered);
+    }
+}

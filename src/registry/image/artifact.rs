@@ -1,0 +1,78 @@
+//! What a manifest stands for: an image, a chart, a model or something else.
+
+use super::manifest::Manifest;
+use crate::values::escape;
+
+/// The annotation with the name of a file (OCI image specification, annotations).
+pub(crate) const TITLE: &str = "org.opencontainers.image.title";
+
+/// The media type of the configuration of a Helm chart.
+const HELM_CHART: &str = "application/vnd.cncf.helm.config.v1+json";
+
+/// The media type of a configuration without content (OCI image specification, guidance for artifacts).
+const EMPTY: &str = "application/vnd.oci.empty.v1+json";
+
+/// How the media types of models begin: those of ModelPack and of KitOps, of Docker, and of ollama.
+const MODELS: [&str; 2] = ["application/vnd.cncf.model.", "application/vnd.kitops."];
+const DOCKER_MODEL: &str = "application/vnd.docker.ai.";
+const OLLAMA_MODEL: &str = "application/vnd.ollama.";
+
+/// What something is, and how it is pulled.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Artifact {
+    #[default]
+    Image,
+    Chart,
+    Model,
+    DockerModel,
+    OllamaModel,
+    /// Files with names.
+    Files,
+    /// Anything else, such as a signature.
+    Other,
+}
+
+impl Artifact {
+    pub(crate) fn of(manifest: &Manifest) -> Self {
+        let layers = &manifest.layers;
+        let types = manifest.blobs().map(|blob| &blob.media_type).chain(&manifest.artifact_type).collect::<Vec<_>>();
+        let has = |prefix: &str| types.iter().any(|kind| kind.starts_with(prefix));
+        // As in attestations and the signatures of cosign.
+        let has_no_files = || !layers.is_empty() && layers.iter().all(|layer| !layer.media_type.contains("tar"));
+        match manifest.config.as_ref().map_or("", |config| &config.media_type) {
+            HELM_CHART => Self::Chart,
+            _ if has(OLLAMA_MODEL) => Self::OllamaModel,
+            _ if has(DOCKER_MODEL) => Self::DockerModel,
+            _ if MODELS.into_iter().any(has) => Self::Model,
+            kind if manifest.artifact_type.is_some() || kind == EMPTY || has_no_files() => {
+                if layers.iter().any(|layer| !layer.annotation(TITLE).is_empty()) { Self::Files } else { Self::Other }
+            }
+            _ => Self::Image,
+        }
+    }
+
+    /// What people call it.
+    pub(crate) fn kind(self) -> &'static str {
+        match self {
+            Self::Image => "image",
+            Self::Chart => "Helm chart",
+            Self::Model | Self::DockerModel | Self::OllamaModel => "model",
+            Self::Files | Self::Other => "other",
+        }
+    }
+
+    /// The command that pulls it.
+    pub(crate) fn pull(self, name: &str, is_plain: bool) -> String {
+        let plain = |flag| if is_plain { flag } else { "" };
+        let url = format!("oci://{name}");
+        let (name, url) = (escape::argument(name), escape::argument(&url));
+        match self {
+            Self::Image => format!("docker pull {name}"),
+            Self::Chart => format!("helm pull {}{url}", plain("--plain-http ")),
+            Self::DockerModel => format!("docker model pull {name}"),
+            Self::OllamaModel => format!("ollama pull {}{name}", plain("--insecure ")),
+            Self::Files | Self::Model => format!("oras pull {}{name}", plain("--plain-http ")),
+            Self::Other => format!("oras copy {}{name} --to-oci-layout copy", plain("--from-plain-http ")),
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Garbage collection. The leader proposes what is due, and every node proposes its unknown files. Files are only
+//! removed after an applied log entry says so, never by a node's own clock (invariant I21).
+
+use std::time::Duration;
+
+use flotilla_raft::{AppliedBlob, Collected, Command, LONG_ROUND, Outcome, ProposeError, Task, WholeState as _};
+use flotilla_storage::{Digest, StorageError};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, MissedTickBehavior};
+use uuid::Uuid;
+
+use super::in_use::{COMMAND_PATIENCE, LEADER_PATIENCE};
+use super::retention::NOTICE;
+use super::{CollectError, Upkeep};
+use crate::process::blocking::blocking;
+
+/// How often the leader checks whether something is due.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+/// How often all files are compared with the names in the state, and all images with the retention rules.
+const WALK_EVERY: Duration = Duration::from_secs(600);
+
+/// The pause after the retention rules could not be applied. An attempt may list all pods.
+const RETRY_EVERY: Duration = Duration::from_secs(60);
+
+/// The most that one log entry collects, because other entries wait while it is applied.
+const ONE_ENTRY: usize = 200;
+
+/// The most unknown files that one comparison proposes. The next one finds the others.
+const ORPHANS_MAX: usize = 10_000;
+
+/// How many files are removed before checking for other work.
+const REMOVED_AT_ONCE: usize = 64;
+
+impl Upkeep {
+    /// Collects everything that is due, and the unknown files of all reachable nodes. The result counts what was
+    /// removed from the state; the nodes remove their files at the same time. Also returns the revision of the last
+    /// entry.
+    ///
+    /// # Errors
+    /// There is no quorum, or this node's disk failed.
+    pub(crate) async fn collect(&self) -> Result<(Collected, u64), CollectError> {
+        let (own, members) = (self.blobs.node_id(), self.consensus.members());
+        let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
+        let asked = others.map(|peer| async move {
+            let orphans = self.blobs.peers().collect_orphans(peer).await;
+            orphans.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot collect the unknown files of a node");
+                0
+            })
+        });
+        let (here, elsewhere) = futures::join!(self.collect_orphans(), futures::future::join_all(asked));
+        let untagged = match self.collect_untagged(Duration::ZERO, COMMAND_PATIENCE).await {
+            // Everything else can still be collected.
+            Err(
+                error @ (CollectError::Kubernetes(_)
+                | CollectError::Pulls(_)
+                | CollectError::Document(_)
+                | CollectError::Unreported(_)),
+            ) => {
+                tracing::warn!(%error, "images without a tag are not deleted");
+                0
+            }
+            untagged => untagged?,
+        };
+        let (mut collected, revision) = self.collect_due().await?;
+        collected.untagged += untagged;
+        collected.orphans += here? + elsewhere.into_iter().sum::<u64>();
+        Ok((collected, revision))
+    }
+
+    async fn collect_due(&self) -> Result<(Collected, u64), ProposeError> {
+        let mut all = Collected::default();
+        loop {
+            let (one, revision) = self.propose_collection(Vec::new()).await?;
+            all.manifests += one.manifests;
+            all.links += one.links;
+            all.blobs += one.blobs;
+            all.bytes += one.bytes;
+            if !one.more {
+                return Ok((all, revision));
+            }
+        }
+    }
+
+    async fn propose_collection(&self, orphans: Vec<Digest>) -> Result<(Collected, u64), ProposeError> {
+        // An entry for unknown files collects nothing that is due, so that both are counted separately.
+        let limit = if orphans.is_empty() { ONE_ENTRY as u32 } else { 0 };
+        self.propose(Command::Collect { orphans, limit }).await
+    }
+
+    pub(super) async fn propose(&self, command: Command) -> Result<(Collected, u64), ProposeError> {
+        let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
+        match answer.result {
+            Ok(Outcome::Collected(collected)) => Ok((collected, answer.revision)),
+            // A request is only refused if it waited for too long, and then it may have been applied.
+            Ok(_) | Err(_) => Err(ProposeError::OutcomeUnknown),
+        }
+    }
+
+    /// Proposes this node's unknown files for collection. Returns how many there were.
+    ///
+    /// # Errors
+    /// There is no quorum, or this node's disk failed.
+    pub(crate) async fn collect_orphans(&self) -> Result<u64, CollectError> {
+        let _turn = self.own.walking.lock().await;
+        let upkeep = self.clone();
+        let orphans = blocking(move || upkeep.orphans()).await??;
+        let mut count = 0;
+        for some in orphans.chunks(ONE_ENTRY) {
+            count += self.propose_collection(some.to_vec()).await?.0.orphans;
+        }
+        Ok(count)
+    }
+
+    /// Files that no name in this node's state refers to. Those younger than the grace time are left out, because they
+    /// may still get a name.
+    fn orphans(&self) -> Result<Vec<Digest>, StorageError> {
+        let grace = Duration::from_millis(self.consensus.rules().garbage_grace_ms());
+        let (mut orphans, mut failed) = (Vec::new(), None);
+        self.blobs.disk().for_each(&mut |digest, _| {
+            if orphans.len() >= ORPHANS_MAX || failed.is_some() {
+                return;
+            }
+            match self.consensus.registry().file_blob(&digest) {
+                Ok(Some(_)) => {}
+                Ok(None) => {
+                    if self.blobs.disk().age(&digest).is_some_and(|age| age >= grace) {
+                        orphans.push(digest);
+                    }
+                }
+                Err(error) => failed = Some(error),
+            }
+        })?;
+        failed.map_or(Ok(orphans), Err)
+    }
+
+    /// Proposes what is due, again and again.
+    pub(super) async fn collect_by_itself(self, task: Task) {
+        let mut ticks = tokio::time::interval(LOOK_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut applied = self.consensus.applied_blobs();
+        let mut next_walk = Instant::now();
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                event = applied.recv() => {
+                    match event {
+                        // Files that were collected before the snapshot are still here.
+                        Ok(AppliedBlob::Everything) => next_walk = Instant::now(),
+                        Err(RecvError::Closed) => return,
+                        Ok(_) | Err(RecvError::Lagged(_)) => {}
+                    }
+                    continue;
+                }
+            }
+            task.begin(LONG_ROUND);
+            let result = async {
+                if self.may_collect() {
+                    self.finish_deletions().await?;
+                }
+                if self.is_something_due().await? {
+                    let (collected, _) = self.collect_due().await?;
+                    tracing::info!(?collected, "collected unused data");
+                }
+                if next_walk <= Instant::now() && self.consensus.quorum_reachable() {
+                    let orphans = self.collect_orphans().await?;
+                    if self.may_collect() {
+                        self.forget_deletions().await?;
+                    }
+                    next_walk = Instant::now() + WALK_EVERY;
+                    if orphans > 0 {
+                        tracing::info!(orphans, "collected unknown files");
+                    }
+                }
+                Ok::<_, CollectError>(())
+            };
+            task.report(result.await);
+        }
+    }
+
+    /// Deletes the tags and untagged images that the rules do not keep, again and again.
+    pub(super) async fn retain_by_itself(self, task: Task) {
+        loop {
+            if !self.consensus.quorum_reachable() {
+                tokio::time::sleep(LOOK_EVERY).await;
+                continue;
+            }
+            let round = async {
+                if self.may_collect() {
+                    let (tags, untagged) =
+                        (self.retain().await?, self.collect_untagged(NOTICE, LEADER_PATIENCE).await?);
+                    if tags + untagged > 0 {
+                        tracing::info!(tags, untagged, "deleted images that no rule keeps");
+                    }
+                }
+                Ok::<_, CollectError>(())
+            };
+            task.begin(LONG_ROUND);
+            let result = match round.await {
+                // That is a problem of its own, and no failure of this task.
+                Err(error @ CollectError::Unreported(_)) => {
+                    tracing::warn!(%error, "no image was deleted");
+                    Ok(())
+                }
+                result => result,
+            };
+            let pause = if result.is_ok() { WALK_EVERY } else { RETRY_EVERY };
+            task.report(result);
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Whether this node applies the retention rules by itself now: it leads, and they are not new.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub(crate) async fn is_due_to_retain(&self) -> Result<bool, CollectError> {
+        let is_its_turn = self.consensus.quorum_reachable() && self.may_collect();
+        Ok(is_its_turn && self.is_in_force_for(&self.current_rules().await?, NOTICE))
+    }
+
+    /// Whether this node decides what is due: it is the leader, and its clock agrees with the others.
+    fn may_collect(&self) -> bool {
+        let leads = self.consensus.leader() == Some(self.blobs.node_id());
+        if leads && !self.consensus.clock_agrees() {
+            tracing::warn!(
+                "garbage collection is paused: this node is the leader, but its clock differs too much from the others"
+            );
+            return false;
+        }
+        leads
+    }
+
+    async fn is_something_due(&self) -> Result<bool, StorageError> {
+        if !self.may_collect() {
+            return Ok(false);
+        }
+        let consensus = self.consensus.clone();
+        blocking(move || consensus.registry().garbage_due(&consensus.rules(), consensus.now_ms())).await?
+    }
+
+    /// Removes collected files.
+    pub(super) async fn remove_collected(self, task: Task) {
+        let mut applied = self.consensus.applied_blobs();
+        // There may be nothing to delete for days, and a task without any success looks stuck.
+        task.succeeded();
+        loop {
+            let digests = self.consensus.promises().to_delete(REMOVED_AT_ONCE);
+            if !digests.is_empty() {
+                let upkeep = self.clone();
+                task.begin(LONG_ROUND);
+                task.report(blocking(move || upkeep.remove(digests)).await.flatten());
+                continue;
+            }
+            if matches!(applied.recv().await, Err(RecvError::Closed)) {
+                return;
+            }
+        }
+    }
+
+    fn remove(&self, digests: Vec<Digest>) -> Result<(), StorageError> {
+        let mut result = Ok(());
+        for digest in digests {
+            // Only the name is removed under the lock of the promises. The bytes take longer, and are removed when
+            // `taken` is dropped.
+            let taken = self.consensus.promises().remove(&digest, || self.blobs.disk().take_out(&digest));
+            match taken {
+                Some(Ok(_taken)) => self.blobs.tally().forget(&digest),
+                // The next comparison of all files finds it.
+                Some(Err(error)) => result = Err(error),
+                None => {}
+            }
+        }
+        result
+    }
+}

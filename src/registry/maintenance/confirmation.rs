@@ -1,0 +1,118 @@
+//! Counts of missing blobs that cover everything that was committed when somebody asked for them.
+//!
+//! The counts in pings cannot show that all copies exist: they leave out entries that the node has not applied yet, and blobs
+//! that repair has not looked for.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use flotilla_raft::{BlobCounts, WholeState as _};
+use flotilla_storage::{Digest, StorageError};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::Upkeep;
+use crate::blobs::Presence;
+use crate::process::blocking::blocking;
+
+/// How long a node may take to catch up, and for the copies that are on their way. The caller waits for twice as long.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
+
+/// How often to look in the meantime.
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+
+/// Blobs with their sizes in bytes.
+pub(super) type SizedBlobs = HashMap<Digest, u64>;
+
+/// What repair knows about the blobs of all entries that this node has applied.
+#[derive(Clone)]
+pub(super) enum Outstanding {
+    /// A scan has to find out.
+    Unknown,
+    /// This node has all except perhaps these, which may arrive in a moment.
+    Few(SizedBlobs),
+    /// It lacks more than pushes leave behind.
+    Many,
+}
+
+/// The callers that wait for an answer from repair.
+#[derive(Default)]
+pub(super) struct Questions {
+    waiting: Mutex<Vec<oneshot::Sender<Outstanding>>>,
+    asked: Notify,
+}
+
+impl Questions {
+    /// Returns once there may be a new question.
+    pub(super) async fn asked(&self) {
+        self.asked.notified().await;
+    }
+
+    /// The questions so far.
+    pub(super) fn take(&self) -> Vec<oneshot::Sender<Outstanding>> {
+        std::mem::take(&mut self.waiting.lock())
+    }
+
+    async fn ask(&self) -> Outstanding {
+        let (question, answer) = oneshot::channel();
+        {
+            let mut waiting = self.waiting.lock();
+            waiting.retain(|other| !other.is_closed());
+            waiting.push(question);
+        }
+        self.asked.notify_one();
+        answer.await.unwrap_or(Outstanding::Unknown)
+    }
+}
+
+impl Upkeep {
+    /// Counts this node's blobs. Those that are committed after the call has begun may be left out, so that constant pushes
+    /// do not keep the number of missing ones above zero. `None` if the node cannot tell in time.
+    pub(crate) async fn confirmed_counts(&self) -> Option<BlobCounts> {
+        let mut counts = None;
+        if self.own.readiness.has_caught_up() {
+            // When the time is up, the last counts are valid.
+            let _ = timeout(CONFIRMED_WITHIN, self.count_until_complete(&mut counts)).await;
+        }
+        counts
+    }
+
+    async fn count_until_complete(&self, counts: &mut Option<BlobCounts>) -> Option<()> {
+        self.consensus.read_barrier().await.ok()?;
+        let mut awaited = loop {
+            match self.own.questions.ask().await {
+                Outstanding::Unknown => sleep(LOOK_EVERY).await,
+                Outstanding::Few(blobs) => break blobs,
+                Outstanding::Many => {
+                    *counts = Some(self.blobs.counts());
+                    return Some(());
+                }
+            }
+        };
+        loop {
+            let upkeep = self.clone();
+            awaited = blocking(move || upkeep.still_missing(awaited)).await.flatten().ok()?;
+            let (missing, missing_bytes) = (awaited.len() as u64, awaited.values().sum());
+            *counts = Some(BlobCounts { missing, missing_bytes, nowhere: 0, nowhere_bytes: 0, ..self.blobs.counts() });
+            if awaited.is_empty() {
+                return Some(());
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Those of the blobs that belong on this node and are not here. Blocks.
+    fn still_missing(&self, blobs: SizedBlobs) -> Result<SizedBlobs, StorageError> {
+        let mut missing = SizedBlobs::new();
+        for (digest, size) in blobs {
+            // It may have been collected since.
+            if self.look_for(&digest, size)? == Presence::Missing
+                && self.consensus.registry().file_blob(&digest)?.is_some()
+            {
+                missing.insert(digest, size);
+            }
+        }
+        Ok(missing)
+    }
+}

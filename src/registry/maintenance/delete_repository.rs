@@ -1,0 +1,91 @@
+//! Deletes whole repositories, which takes several log entries. If the node that began fails, the leader continues.
+
+use flotilla_raft::{
+    Answer, Command, Outcome, ProposeError, Refusal, RepositoryName, UndoAction, UndoStep, WholeState as _, level,
+};
+use uuid::Uuid;
+
+use super::{CollectError, Upkeep};
+use crate::process::blocking::blocking;
+
+/// How many deleted repositories are read, and forgotten, at a time.
+const PAGE: usize = 200;
+
+impl Upkeep {
+    /// Deletes a repository with everything in it. Unless this `erases` it, or an upgrade is under way, it can be restored.
+    ///
+    /// # Errors
+    /// There is no quorum. If the deletion has begun, the leader continues it.
+    pub(crate) async fn delete_repository(&self, name: &RepositoryName, erases: bool) -> Result<Answer, ProposeError> {
+        let repository = name.clone();
+        let is_kept = !erases && self.consensus.level() >= level::UNDO;
+        let first =
+            if is_kept { Command::ShelveRepository { repository } } else { Command::DeleteRepository { repository } };
+        self.delete_from(first, name).await
+    }
+
+    fn next_part(&self, repository: &RepositoryName) -> Command {
+        let repository = repository.clone();
+        // The level that the consensus reports may be behind the rows.
+        let is_shelved = !matches!(self.consensus.registry().deletion(&repository), Ok(None));
+        if is_shelved || self.consensus.level() >= level::UNDO {
+            Command::ResumeDeletion { repository }
+        } else {
+            Command::DeleteRepository { repository }
+        }
+    }
+
+    async fn delete_from(&self, mut command: Command, repository: &RepositoryName) -> Result<Answer, ProposeError> {
+        let mut has_begun = false;
+        loop {
+            let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
+            match answer.result {
+                Ok(Outcome::Unfinished) => (command, has_begun) = (self.next_part(repository), true),
+                // The leader, or a repeated request, has deleted the rest.
+                Err(Refusal::RepositoryUnknown) if has_begun => {
+                    return Ok(Answer { result: Ok(Outcome::Done), ..answer });
+                }
+                _ => return Ok(answer),
+            }
+        }
+    }
+
+    /// Forgets the deletions of repositories of which nothing is left to restore or to hide.
+    pub(super) async fn forget_deletions(&self) -> Result<(), CollectError> {
+        let mut after = None::<RepositoryName>;
+        loop {
+            let (registry, rules) = (self.consensus.registry().clone(), self.consensus.rules());
+            let mut page = blocking(move || registry.deleted_repositories(after.as_ref(), PAGE)).await??;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = Some(last.clone());
+            // Its last manifests were deleted a little after the first.
+            page.retain(|(name, it)| {
+                it.kept_until_ms(name, &rules) + rules.garbage_grace_ms() < self.consensus.now_ms()
+            });
+            let steps = Vec::from_iter(
+                page.into_iter()
+                    .map(|(repository, it)| UndoStep { repository, action: UndoAction::ForgetDeletion(it.began) }),
+            );
+            if !steps.is_empty() {
+                self.consensus.propose(Uuid::new_v4(), Command::Undo(steps)).await?;
+            }
+        }
+    }
+
+    /// Continues deletions that other nodes began.
+    pub(crate) async fn finish_deletions(&self) -> Result<(), CollectError> {
+        let registry = self.consensus.registry().clone();
+        for repository in blocking(move || registry.deletions()).await?? {
+            let name = repository.to_string();
+            match self.delete_from(self.next_part(&repository), &repository).await?.result {
+                Ok(_) => tracing::info!(repository = name, "finished the deletion of a repository"),
+                // Whoever began it was faster.
+                Err(Refusal::RepositoryUnknown) => {}
+                Err(refusal) => {
+                    tracing::warn!(repository = name, %refusal, "cannot finish the deletion of a repository")
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,405 @@
+//! Images that run in Kubernetes, or that its pod templates name. Neither retention rules nor eviction delete them.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flotilla_raft::second_site::FollowScope;
+use flotilla_raft::{Command, ProposeError, Registry, RepositoryName, Tag, WholeState as _};
+use flotilla_storage::{Digest, StorageError};
+use uuid::Uuid;
+
+use super::{CollectError, Upkeep};
+use crate::documents::image_reference::ImageReference;
+use crate::documents::images::ImageRules;
+use crate::kubernetes::{Age, ForbiddenLists, MentionedImages, Workloads};
+use crate::process::blocking::blocking;
+use crate::process::problems::{Problem, ProblemKind};
+use crate::registry::image::ImageGraph;
+use crate::registry::other_clusters::Reporter;
+use crate::registry::other_clusters::followers::UsedAtFollower;
+
+/// How often to check whether something deletes images, so that the permissions in Kubernetes matter.
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How often to ask for these permissions.
+const ASK_EVERY: Duration = Duration::from_secs(60);
+
+/// How long a command waits for the reports of other clusters.
+pub(super) const COMMAND_PATIENCE: Duration = Duration::from_secs(30);
+
+/// The same for the leader's own runs.
+pub(super) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
+
+/// How long to wait for the reports of followers. One that is late does not pause retention.
+const FOLLOWERS_PATIENCE: Duration = Duration::from_secs(25);
+
+/// What to do if a node of the chart may not list all pods.
+const WITHOUT_LISTS: &str = "Grant `list` on them in all namespaces, or name a reporter of this cluster in the chart's value \
+                             retention.reporter, or accept the risk with retention.deleteUnlisted";
+
+/// What this node may not list in Kubernetes, and when it last asked.
+#[derive(Default)]
+pub(super) struct ListPermissions {
+    forbidden: ForbiddenLists,
+    asked: Option<Instant>,
+}
+
+/// The images of this registry that are in use.
+#[derive(Debug, Default)]
+pub(crate) struct InUse {
+    tags: HashSet<(RepositoryName, Tag)>,
+    digests: HashSet<(RepositoryName, Digest)>,
+    /// The indexes whose signatures cover some of these images.
+    signing: HashSet<(RepositoryName, Digest)>,
+    /// The repositories of signers. The images that their signatures belong to are elsewhere.
+    signatures: HashSet<RepositoryName>,
+    /// When Kubernetes was asked, by the cluster's clock. Pods that were created later may be missing.
+    listed_ms: Option<u64>,
+}
+
+impl InUse {
+    /// Finds the images in these references. This registry may have names that it does not know, so an image counts
+    /// under the name of its repository, whatever its registry is.
+    fn of(references: &HashSet<String>, rules: &ImageRules) -> Self {
+        let mut used = Self::default();
+        for text in references {
+            // The status of a container may contain other ids.
+            let Ok(image) = ImageReference::parse(text.trim_start_matches("docker-pullable://")) else { continue };
+            let aliased = rules.repository_of(&image.registry, &image.repository);
+            for repository in aliased.into_iter().chain([image.repository.clone()]) {
+                used.tags.extend(image.tag.iter().map(|tag| (repository.clone(), tag.clone())));
+                used.digests.extend(image.digest.iter().map(|digest| (repository.clone(), *digest)));
+            }
+        }
+        used
+    }
+
+    /// Adds the last report of another cluster, as far as its images are here. Blocks.
+    fn add_report(&mut self, registry: &Registry, cluster: &Reporter, rules: &ImageRules) -> Result<(), StorageError> {
+        let mut mentioned = MentionedImages::default();
+        for entry in registry.reported_images(&cluster.name)? {
+            mentioned.add_container(&entry.image, entry.digest);
+        }
+        let reported = Self::of(&mentioned.references, rules);
+        for (repository, tag) in reported.tags {
+            self.tags.extend(registry.repository_exists(&repository)?.then_some((repository, tag)));
+        }
+        for (repository, digest) in reported.digests {
+            self.digests.extend(registry.repository_exists(&repository)?.then_some((repository, digest)));
+        }
+        // A silent cluster would keep a cache from evicting anything that was pulled since.
+        self.listed_ms = self.listed_ms.into_iter().chain(cluster.reported_ms().filter(|_| !cluster.is_silent)).min();
+        Ok(())
+    }
+
+    fn add_followers(&mut self, images: Vec<UsedAtFollower>) {
+        for image in images {
+            match image {
+                UsedAtFollower::Tag(repository, tag) => self.tags.insert((repository, tag)),
+                UsedAtFollower::Digest(repository, digest) => self.digests.insert((repository, digest)),
+            };
+        }
+    }
+
+    /// Those in some repositories that exist here, as `REPOSITORY:TAG` and `REPOSITORY@DIGEST`. Blocks.
+    pub(crate) fn names(&self, registry: &Registry, scope: &FollowScope) -> Result<Vec<String>, StorageError> {
+        let mut names = Vec::new();
+        for (repository, digest) in &self.digests {
+            if scope.covers(repository.as_str()) && registry.repository_exists(repository)? {
+                names.push(format!("{repository}@{digest}"));
+            }
+        }
+        for (repository, tag) in &self.tags {
+            if scope.covers(repository.as_str()) && registry.repository_exists(repository)? {
+                names.push(format!("{repository}:{tag}"));
+            }
+        }
+        Ok(names)
+    }
+
+    /// The manifests of the images in some repositories, and of the indexes whose signatures cover them. They include all
+    /// platforms, but no attachments. Blocks.
+    pub(crate) fn images_in(
+        &self,
+        registry: &Registry,
+        repositories: &HashSet<&RepositoryName>,
+    ) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
+        let digests = self.digests.union(&self.signing);
+        let mut images = Vec::from_iter(digests.filter(|(it, _)| repositories.contains(it)).cloned());
+        for (repository, tag) in self.tags.iter().filter(|(it, _)| repositories.contains(it)) {
+            images.extend(registry.tag(repository, tag)?.map(|record| (repository.clone(), record.digest)));
+        }
+        let mut manifests = HashSet::new();
+        for (repository, image) in images {
+            let parts = ImageGraph::new(registry, &repository).digests(image)?;
+            manifests.extend(parts.into_iter().map(|part| (repository.clone(), part)));
+        }
+        Ok(manifests)
+    }
+
+    /// Whether a pull at this time may have been for a pod that the list does not have.
+    pub(crate) fn may_miss(&self, pulled_ms: u64) -> bool {
+        self.listed_ms.is_some_and(|listed_ms| pulled_ms >= listed_ms)
+    }
+
+    pub(super) fn holds_signatures(&self, repository: &RepositoryName) -> bool {
+        self.signatures.contains(repository)
+    }
+
+    pub(super) fn has_tag(&self, repository: &RepositoryName, tag: &Tag) -> bool {
+        !self.tags.is_empty() && self.tags.contains(&(repository.clone(), tag.clone()))
+    }
+
+    /// The digests in use, and those at which the tags in use point. Blocks.
+    fn resolved(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
+        let mut images = self.digests.clone();
+        for (repository, tag) in &self.tags {
+            images.extend(registry.tag(repository, tag)?.map(|record| (repository.clone(), record.digest)));
+        }
+        Ok(images)
+    }
+
+    /// The manifests that belong to these images, the indexes whose signatures cover them, and what signers have attached
+    /// to any of these in their own repositories. Blocks.
+    pub(crate) fn manifests(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
+        let mut manifests = HashSet::new();
+        for (repository, digest) in self.resolved(registry)? {
+            let needed = self.needed_by(ImageGraph::new(registry, &repository), digest)?;
+            for of_signer in &self.signatures {
+                let signatures = ImageGraph::new(registry, of_signer);
+                for subject in &needed {
+                    let attached = signatures.whole(signatures.attachments(subject)?)?;
+                    manifests.extend(attached.into_iter().map(|part| (of_signer.clone(), part)));
+                }
+            }
+            manifests.extend(needed.into_iter().map(|part| (repository.clone(), part)));
+        }
+        Ok(manifests)
+    }
+
+    /// The manifests of its own repository that an image needs to be admitted and pulled. Blocks.
+    fn needed_by(&self, images: ImageGraph<'_>, image: Digest) -> Result<Vec<Digest>, StorageError> {
+        let mut needed = images.whole([image])?;
+        for index in images.signed_containers(image, &self.signatures)? {
+            needed.push(index);
+            needed.extend(images.whole(images.attachments(&index)?)?);
+            // Admission only gets from the image to a signed index through the indexes between them.
+            let containers = images.containers(image, ImageGraph::SIGNING_MAX)?;
+            needed.extend(images.digests(index)?.into_iter().filter(|part| containers.contains(part)));
+        }
+        Ok(needed)
+    }
+
+    /// Finds the indexes for [`InUse::needs_signatures_of`]. Blocks.
+    fn with_signing(mut self, registry: &Registry) -> Result<Self, StorageError> {
+        for (repository, digest) in self.resolved(registry)? {
+            let indexes = ImageGraph::new(registry, &repository).signed_containers(digest, &self.signatures)?;
+            self.signing.extend(indexes.into_iter().map(|index| (repository.clone(), index)));
+        }
+        Ok(self)
+    }
+
+    /// Whether an image in use is one platform of this index, and depends on its signatures.
+    pub(super) fn needs_signatures_of(&self, repository: &RepositoryName, index: &Digest) -> bool {
+        !self.signing.is_empty() && self.signing.contains(&(repository.clone(), *index))
+    }
+
+    pub(super) fn has_digest(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        !self.digests.is_empty() && self.digests.contains(&(repository.clone(), *digest))
+    }
+}
+
+impl Upkeep {
+    /// Whether finding the images in use needs the API server.
+    pub(crate) fn asks_kubernetes(&self) -> bool {
+        self.own.kubernetes.is_some()
+    }
+
+    /// Asks all other clusters and all followers for a report, and waits until [`Upkeep::in_use`] has them. Returns
+    /// `false` if there are none.
+    ///
+    /// # Errors
+    /// A cluster is silent or has not reported in time, so nothing may be deleted.
+    pub(super) async fn renew_reports(&self, patience: Duration) -> Result<bool, CollectError> {
+        let has_clusters = self.renew_cluster_reports(patience).await?;
+        let has_followers = self.followers().renew_reports(patience.min(FOLLOWERS_PATIENCE)).await;
+        if !has_followers.map_err(CollectError::Pulls)? {
+            return Ok(has_clusters);
+        }
+        self.consensus.read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
+        Ok(true)
+    }
+
+    /// As [`Upkeep::renew_reports`], without the followers. Two sites that follow each other would otherwise keep asking.
+    ///
+    /// # Errors
+    /// A cluster is silent or has not reported in time.
+    pub(crate) async fn renew_cluster_reports(&self, patience: Duration) -> Result<bool, CollectError> {
+        if self.reporters().all().await?.is_empty() {
+            return Ok(false);
+        }
+        let mut missing = self.reporters().silent().await?;
+        if missing.is_empty() {
+            let asked = self.consensus.propose(Uuid::new_v4(), Command::RequestReports).await?;
+            missing = self.reporters().missing_since(asked.revision, patience).await?;
+        }
+        if !missing.is_empty() {
+            return Err(CollectError::Unreported(missing));
+        }
+        self.consensus.read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
+        Ok(true)
+    }
+
+    /// The images that are in use now: a deleted image may be lost for good, so no earlier list of this cluster counts. Of other
+    /// clusters, these are the last reports.
+    ///
+    /// # Errors
+    /// The API server does not say what runs, so nothing may be deleted.
+    pub(crate) async fn in_use(&self) -> Result<InUse, CollectError> {
+        self.in_use_by(Age::New, None).await
+    }
+
+    /// As [`Upkeep::in_use`], without what a site has reported when it was a follower of this one.
+    ///
+    /// # Errors
+    /// As [`Upkeep::in_use`].
+    pub(crate) async fn in_use_besides(&self, site: Uuid) -> Result<InUse, CollectError> {
+        self.in_use_by(Age::New, Some(site)).await
+    }
+
+    /// The images that were in use a few seconds ago. See [`InUse::may_miss`].
+    ///
+    /// # Errors
+    /// As [`Upkeep::in_use`].
+    pub(crate) async fn recently_in_use(&self) -> Result<InUse, CollectError> {
+        self.in_use_by(Age::Recent, None).await
+    }
+
+    /// As [`Upkeep::recently_in_use`], without what a site has reported when it was a follower of this one.
+    ///
+    /// # Errors
+    /// As [`Upkeep::in_use`].
+    pub(crate) async fn recently_in_use_besides(&self, site: Option<Uuid>) -> Result<InUse, CollectError> {
+        self.in_use_by(Age::Recent, site).await
+    }
+
+    async fn in_use_by(&self, age: Age, besides: Option<Uuid>) -> Result<InUse, CollectError> {
+        let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
+        let signatures = blocking(move || documents.signature_repositories(&registry)).await??;
+        let (own, others) = (self.own_workloads(age).await?, self.reporters().all().await?);
+        let followers = self.followers().clone();
+        let at_followers = blocking(move || followers.images(besides)).await??;
+        if own.is_none() && others.is_empty() && at_followers.is_empty() {
+            return Ok(InUse { signatures, ..InUse::default() });
+        }
+        let (documents, registry) = (self.documents().clone(), self.consensus.registry().clone());
+        let listed_ms =
+            own.as_ref().map(|own| self.consensus.now_ms().saturating_sub(own.began.elapsed().as_millis() as u64));
+        let in_use = blocking(move || {
+            let rules = ImageRules::of(&*documents.settings(&registry)?);
+            let own = own.map(|own| InUse::of(&own.images.references, &rules));
+            let mut in_use = InUse { signatures, listed_ms, ..own.unwrap_or_default() };
+            others.iter().try_for_each(|cluster| in_use.add_report(&registry, cluster, &rules))?;
+            in_use.add_followers(at_followers);
+            Ok::<_, CollectError>(in_use.with_signing(&registry)?)
+        });
+        in_use.await?
+    }
+
+    async fn own_workloads(&self, age: Age) -> Result<Option<Arc<Workloads>>, CollectError> {
+        let Some(kubernetes) = &self.own.kubernetes else { return Ok(None) };
+        let found = kubernetes.workloads(age).await.map_err(CollectError::Kubernetes)?;
+        self.own.permissions.lock().forbidden = found.forbidden.clone();
+        let this = self.clone();
+        let forbidden = found.forbidden.clone();
+        match blocking(move || this.why_deleting_is_paused(&forbidden)).await?? {
+            Some(reason) => Err(CollectError::Kubernetes(anyhow::anyhow!("{reason}. {WITHOUT_LISTS}"))),
+            None => Ok(Some(found)),
+        }
+    }
+
+    /// Why this node deletes no images until somebody acts; `None` if it does. Blocks.
+    fn why_deleting_is_paused(&self, forbidden: &ForbiddenLists) -> Result<Option<String>, StorageError> {
+        let settings = &self.config.kubernetes;
+        // Without the chart, an account may only be meant for logins, and disks would fill up if nothing were deleted.
+        if self.own.installation.is_none() || settings.delete_unlisted || forbidden.check_workloads().is_ok() {
+            return Ok(None);
+        }
+        let reason = format!("this node may not list {forbidden}");
+        let Some(name) = &settings.reporter else { return Ok(Some(reason)) };
+        let reporters = self.reporters().known()?;
+        Ok(match reporters.iter().find(|reporter| reporter.name.name() == name) {
+            Some(reporter) if reporter.head.facts.is_some() => None,
+            Some(_) => Some(format!("{reason}, and cluster/{name} has not reported yet")),
+            None => Some(format!("{reason}, and there is no document cluster/{name}")),
+        })
+    }
+
+    /// The problem that this node does not know what runs, if it has rules that delete images. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn running_images_unknown(&self) -> Result<Option<Problem>, StorageError> {
+        if !self.deletes_images() {
+            return Ok(None);
+        }
+        let forbidden = self.own.permissions.lock().forbidden.clone();
+        Ok(self.why_deleting_is_paused(&forbidden)?.map(|reason| {
+            let message = format!("retention and eviction delete nothing, because {reason}");
+            Problem::new(ProblemKind::RunningImagesUnknown, "", message, WITHOUT_LISTS)
+        }))
+    }
+
+    /// Why this node may delete images that run in Kubernetes; `None` if it does not, or if that was accepted.
+    pub(crate) fn why_running_images_are_unprotected(&self) -> Option<String> {
+        if !self.deletes_images() || self.config.kubernetes.delete_unlisted {
+            return None;
+        }
+        if self.own.kubernetes.is_none() {
+            return self.config.kubeconfig.as_ref().map(|_| "it could not use its `kubeconfig`".to_owned());
+        }
+        let forbidden = self.own.permissions.lock().forbidden.clone();
+        let is_paused_or_reported = self.own.installation.is_some() && forbidden.check_workloads().is_err();
+        if forbidden.is_empty() || is_paused_or_reported {
+            return None;
+        }
+        Some(format!("it may not list {forbidden}"))
+    }
+
+    /// Finds missing permissions before the first image is deleted, and on every node, because any may become the leader.
+    pub(super) async fn check_permissions(self) -> anyhow::Result<()> {
+        let is_due = self.own.permissions.lock().asked.is_none_or(|at| at.elapsed() > ASK_EVERY);
+        if let Some(kubernetes) = self.own.kubernetes.as_ref().filter(|_| is_due && self.deletes_images()) {
+            let forbidden = kubernetes.forbidden_lists().await?;
+            *self.own.permissions.lock() = ListPermissions { forbidden, asked: Some(Instant::now()) };
+        }
+        Ok(())
+    }
+
+    /// Whether there are retention rules, or quotas that a cache may reach.
+    fn deletes_images(&self) -> bool {
+        let rules = self.consensus.rules();
+        rules.collects_untagged() || !rules.all_quotas().is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn images_are_in_use_under_any_name_of_the_registry() {
+        let digest = format!("sha256:{}", "a".repeat(64));
+        let settings = r#"{"kind":"settings","aliases":[{"images":"docker.io/**","repositories":"mirror/**"}]}"#;
+        let references = ["reg:5000/team/app:v1".to_owned(), format!("other/team/app@{digest}"), "nginx".to_owned()];
+        let rules = ImageRules::parse(settings).expect("settings");
+        let used = InUse::of(&references.into_iter().collect(), &rules);
+        let name = |name: &str| name.parse::<RepositoryName>().expect("a name");
+        let tag = |tag: &str| tag.parse::<Tag>().expect("a tag");
+        assert!(used.has_tag(&name("team/app"), &tag("v1")) && !used.has_tag(&name("team/app"), &tag("v2")));
+        assert!(used.has_tag(&name("mirror/library/nginx"), &tag("latest")));
+        let digest = digest.parse().expect("a digest");
+        assert!(used.has_digest(&name("other/team/app"), &digest));
+    }
+}

@@ -1,0 +1,525 @@
+//! Deletes tags that the retention rules do not keep. Their manifests become untagged, and are collected like all others.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flotilla_raft::rules::Rules;
+use flotilla_raft::{
+    Command, Condition, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, WholeState as _,
+    actor,
+};
+use flotilla_storage::{Digest, StorageError};
+use uuid::Uuid;
+
+use super::companions::TagRole;
+use super::in_use::{COMMAND_PATIENCE, InUse, LEADER_PATIENCE};
+use super::{CollectError, Upkeep};
+use crate::documents::in_force::Versioned;
+use crate::documents::retention::{Kept, RetentionRules};
+use crate::peers::client::PeerError;
+use crate::process::blocking::blocking;
+use crate::registry::image::ImageGraph;
+
+/// Changed rules delete nothing by themselves before this time has passed, so that a mistake can be noticed.
+pub(super) const NOTICE: Duration = Duration::from_secs(60 * 60);
+
+/// Recorded pulls may be this much older than the last one.
+const PULLS_LATE: Duration = Duration::from_secs(2 * 60 * 60);
+
+/// The name of the rules in the history of tags.
+pub(crate) const RETENTION_ACTOR: &str = "retention";
+
+/// Why a tag such as `sha256-….sig` is deleted.
+const ORPHANED: &str = "its image no longer exists";
+
+/// How many tags and repositories are read at a time.
+const PAGE: usize = 1000;
+
+/// The most expired tags in memory. To find more, all tags are read again.
+pub(super) const FOUND_MAX: usize = 50_000;
+
+/// The most tags that one log entry deletes, because other entries wait while it is applied.
+pub(super) const ONE_ENTRY: usize = 40;
+
+/// The most manifests of a repository whose size is determined.
+const MEASURED_MAX: usize = 10_000;
+
+/// What the tags of some repositories are about to become; `None` for those that are deleted.
+pub(crate) type PlannedTags = BTreeMap<RepositoryName, BTreeMap<Tag, Option<TagRecord>>>;
+
+/// A tag that no rule keeps.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ExpiredTag {
+    pub(crate) repository: RepositoryName,
+    pub(crate) tag: Tag,
+    pub(crate) digest: Digest,
+    /// When it last moved, in milliseconds since the Unix epoch.
+    pub(crate) moved_ms: u64,
+    /// The revision at which it last moved to another manifest.
+    revision: u64,
+    /// Why no rule keeps it.
+    pub(crate) reason: Arc<str>,
+}
+
+/// All tags that no rule keeps.
+#[derive(Debug, Default)]
+pub(crate) struct Expired {
+    /// The first ones, up to the requested number.
+    pub(crate) tags: Vec<ExpiredTag>,
+    pub(crate) total: u64,
+    /// The size of the blobs that only manifests without another tag name, in bytes.
+    pub(crate) bytes: u64,
+    /// Images without a tag that a rule deletes, now or later: the first ones, up to the requested number.
+    pub(crate) untagged: Vec<(RepositoryName, Untagged)>,
+    pub(crate) untagged_total: u64,
+    /// If the rules are new: when they begin to delete, in milliseconds since the Unix epoch.
+    pub(crate) notice_ends_ms: Option<u64>,
+}
+
+impl Upkeep {
+    /// The retention rules in force.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub(crate) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
+        let upkeep = self.clone();
+        Ok(blocking(move || upkeep.documents().retention(upkeep.consensus.registry())).await??)
+    }
+
+    /// The tags that no rule keeps now, with up to `limit` of them in the list.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn expired_tags(&self, limit: usize) -> Result<Expired, CollectError> {
+        let in_force = self.current_rules().await?;
+        let is_new = in_force.revision > 0 && !self.is_in_force_for(&in_force, NOTICE);
+        let notice_ends_ms = is_new.then(|| in_force.since_ms + NOTICE.as_millis() as u64);
+        Ok(Expired { notice_ends_ms, ..self.expired_if(in_force.content, limit, false).await? })
+    }
+
+    /// The same by these rules. If they `are_new`, as if they were applied now.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn expired_if(
+        &self,
+        rules: Arc<RetentionRules>,
+        limit: usize,
+        are_new: bool,
+    ) -> Result<Expired, CollectError> {
+        // As a run does. Without a quorum, the plan only lacks the pulls of the last minute.
+        if self.consensus.quorum_reachable() {
+            let _ = self.report_pulls().await;
+        }
+        self.expired_by(rules, limit, are_new).await
+    }
+
+    async fn expired_by(
+        &self,
+        rules: Arc<RetentionRules>,
+        limit: usize,
+        are_new: bool,
+    ) -> Result<Expired, CollectError> {
+        let (upkeep, in_use) = (self.clone(), self.in_use().await?);
+        let expired = blocking(move || {
+            let mut expired = Expired::default();
+            let in_force = upkeep.consensus.rules();
+            let tried = are_new
+                .then(|| Rules::clone(&in_force).with_space(&rules.space, upkeep.consensus.now_ms()).ok())
+                .flatten();
+            upkeep.each_repository(&rules, |repository, kept| {
+                let mut manifests = HashMap::new();
+                upkeep.each_expired(repository, kept, &in_use, &BTreeMap::new(), |tag| {
+                    expired.total += 1;
+                    if manifests.len() < MEASURED_MAX {
+                        *manifests.entry(tag.digest).or_insert(0) += 1;
+                    }
+                    if expired.tags.len() < limit {
+                        expired.tags.push(tag);
+                    }
+                    Ok(())
+                })?;
+                expired.bytes += upkeep.size_of(repository, manifests)?;
+                let Some(kept) = kept else { return Ok(()) };
+                let untagged = upkeep.untagged(repository, tried.as_ref().unwrap_or(&in_force), Some(kept), &in_use)?;
+                expired.untagged_total += untagged.len() as u64;
+                let left = limit.saturating_sub(expired.untagged.len());
+                expired.untagged.extend(untagged.into_iter().take(left).map(|one| (repository.clone(), one)));
+                Ok(())
+            })?;
+            Ok::<_, StorageError>(expired)
+        });
+        Ok(expired.await??)
+    }
+
+    /// Deletes all tags that no rule keeps. Ends if the rules change in the meantime. Returns how many.
+    ///
+    /// # Errors
+    /// There is no quorum, or this node's disk failed. Everything that was deleted before stays deleted.
+    pub(crate) async fn delete_expired_tags(&self) -> Result<u64, CollectError> {
+        self.report_pulls().await?;
+        let in_force = self.current_rules().await?;
+        self.delete_expired_by(in_force, COMMAND_PATIENCE).await
+    }
+
+    async fn delete_expired_by(
+        &self,
+        in_force: Versioned<RetentionRules>,
+        patience: Duration,
+    ) -> Result<u64, CollectError> {
+        let mut deleted = 0;
+        loop {
+            let mut found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
+            if found.total > 0 && self.renew_reports(patience).await? {
+                let planned = HashSet::<ExpiredTag>::from_iter(found.tags);
+                self.report_pulls().await?;
+                found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
+                found.tags.retain(|tag| planned.contains(tag));
+            }
+            let mut round = 0;
+            for tags in found.tags.chunks(ONE_ENTRY) {
+                let changed_at = self.consensus.registry().kind_revision("retention")?;
+                if changed_at != in_force.revision {
+                    return Ok(deleted + round);
+                }
+                let began = Instant::now();
+                round += self.delete_tags(tags.to_vec()).await?;
+                // Half of the time belongs to other writes.
+                tokio::time::sleep(began.elapsed()).await;
+            }
+            deleted += round;
+            // Tags that moved in the meantime are left for the next time.
+            if round == 0 || found.total <= FOUND_MAX as u64 {
+                return Ok(deleted);
+            }
+        }
+    }
+
+    /// Those of the planned tags that the rules in force would delete, as `REPOSITORY:TAG`.
+    ///
+    /// # Errors
+    /// It is not known what the rules keep, or what runs.
+    pub(crate) async fn expired_after(&self, mut planned: PlannedTags) -> Result<Vec<String>, CollectError> {
+        let rules = self.current_rules().await?.content;
+        planned.retain(|repository, _| self.consensus.rules().untagged_after_ms(repository).is_some());
+        if planned.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (upkeep, in_use) = (self.clone(), self.in_use().await?);
+        let found = blocking(move || {
+            let mut found = Vec::new();
+            for (repository, planned) in &planned {
+                upkeep.each_expired(repository, rules.kept(repository).as_ref(), &in_use, planned, |expired| {
+                    found.extend(planned.contains_key(&expired.tag).then(|| format!("{repository}:{}", expired.tag)));
+                    Ok(())
+                })?;
+            }
+            Ok::<_, StorageError>(found)
+        });
+        Ok(found.await??)
+    }
+
+    pub(super) async fn delete_tags(&self, tags: Vec<ExpiredTag>) -> Result<u64, CollectError> {
+        let registry = self.consensus.registry().clone();
+        let changes = blocking(move || {
+            let mut changes = Vec::new();
+            for ExpiredTag { repository, tag, digest, moved_ms, .. } in tags {
+                // Finding all expired tags may have taken minutes, and somebody may have pushed this one again, or the image
+                // that it signs.
+                let has_image = tag.companion_of().map_or(Ok(false), |image| registry.manifest_exists(&image))?;
+                if !has_image && registry.tag(&repository, &tag)?.is_some_and(|now| now.time_ms == moved_ms) {
+                    let condition = Some(Condition::At(digest));
+                    changes.push(TagChange { repository, tag, digest: None, condition });
+                }
+            }
+            Ok::<_, StorageError>(changes)
+        });
+        let mut changes = changes.await??;
+        while !changes.is_empty() {
+            let proposed = self.consensus.propose(Uuid::new_v4(), Command::MoveTags(changes.clone()));
+            match actor::on_behalf_of(RETENTION_ACTOR.into(), proposed).await?.result {
+                Ok(_) => break,
+                // It was moved or deleted in the meantime.
+                Err(Refusal::InChange { number, .. }) if (number as usize) < changes.len() => {
+                    changes.remove(number as usize);
+                }
+                Err(refusal) => {
+                    tracing::warn!(%refusal, "cannot delete expired tags");
+                    return Ok(0);
+                }
+            }
+        }
+        Ok(changes.len() as u64)
+    }
+
+    pub(super) fn is_in_force_for(&self, rules: &Versioned<RetentionRules>, time: Duration) -> bool {
+        let known_ms = self.consensus.now_ms().saturating_sub(rules.since_ms);
+        Duration::from_millis(known_ms) >= time
+    }
+
+    /// Deletes expired tags if the rules have been in force for long enough. Returns how many.
+    pub(super) async fn retain(&self) -> Result<u64, CollectError> {
+        let in_force = self.current_rules().await?;
+        match in_force.revision > 0 && self.is_in_force_for(&in_force, NOTICE) {
+            true => {
+                self.report_pulls().await?;
+                self.delete_expired_by(in_force, LEADER_PATIENCE).await
+            }
+            false => Ok(0),
+        }
+    }
+
+    /// Calls `each` for every repository that a retention rule or `collect_untagged` covers, unless it follows another site.
+    pub(super) fn each_repository(
+        &self,
+        rules: &RetentionRules,
+        mut each: impl FnMut(&RepositoryName, Option<&Kept<'_>>) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let mut after = None::<RepositoryName>;
+        loop {
+            let registry = self.consensus.registry();
+            let page = registry.repositories(after.as_ref().map(RepositoryName::as_str), PAGE)?;
+            for repository in &page {
+                let kept = rules.kept(repository);
+                let is_covered = kept.is_some() || self.consensus.rules().untagged_after_ms(repository).is_some();
+                if is_covered && registry.follow_of(repository)?.is_none() {
+                    each(repository, kept.as_ref())?;
+                }
+            }
+            after = page.into_iter().next_back();
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Calls `each` for every tag of a repository that no rule keeps. Without a retention rule, these are only the
+    /// companions of deleted images. The `planned` changes count as made.
+    pub(super) fn each_expired(
+        &self,
+        repository: &RepositoryName,
+        kept: Option<&Kept<'_>>,
+        in_use: &InUse,
+        planned: &BTreeMap<Tag, Option<TagRecord>>,
+        mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let role = |tag: &ExpiredTag| self.role_of(repository, &tag.tag, &tag.digest, in_use);
+        // For each role, the oldest of the newest tags is on top.
+        let mut newest = BTreeMap::<TagRole, BinaryHeap<_>>::new();
+        self.each_tag(repository, planned, |tag| {
+            let newest = newest.entry(role(&tag)?).or_default();
+            newest.push(Reverse(position(&tag)));
+            if newest.len() > kept.map_or(0, |kept| kept.newest) {
+                newest.pop();
+            }
+            Ok(())
+        })?;
+        let has_images = newest.contains_key(&TagRole::Release) || newest.contains_key(&TagRole::Lookalike);
+        let unkept: Option<Arc<str>> = kept.map(|kept| kept.reason().into());
+        let by_rule = |role: TagRole, tag: &ExpiredTag| {
+            // A tag that has changed its role since the first pass waits for the next run.
+            let oldest_kept = newest.get(&role)?.peek();
+            unkept.clone().filter(|_| oldest_kept.is_none_or(|Reverse(oldest)| position(tag) < *oldest))
+        };
+        self.each_tag(repository, planned, |tag| {
+            let reason = match role(&tag)? {
+                TagRole::Companion => None,
+                TagRole::Orphan if !self.has_waited(repository, tag.moved_ms) => None,
+                TagRole::Orphan if has_images => Some(ORPHANED.into()),
+                // A repository with nothing but signatures may hold those of another registry, so only a rule deletes them.
+                other => by_rule(other, &tag),
+            };
+            match reason {
+                Some(reason) if !self.is_kept(&tag, kept, in_use)? => each(ExpiredTag { reason, ..tag }),
+                _ => Ok(()),
+            }
+        })
+    }
+
+    /// Whether anything but its place among the newest keeps a tag.
+    fn is_kept(&self, tag: &ExpiredTag, kept: Option<&Kept<'_>>, in_use: &InUse) -> Result<bool, StorageError> {
+        let ExpiredTag { repository, tag, digest, moved_ms, .. } = tag;
+        let runs = in_use.has_tag(repository, tag) || in_use.has_digest(repository, digest);
+        let is_evidence = ImageGraph::new(self.consensus.registry(), repository).has_blocked(*digest)?;
+        if runs || is_evidence || self.consensus.rules().immutable(repository, tag).is_some() {
+            return Ok(true);
+        }
+        let Some(kept) = kept else { return Ok(false) };
+        let age = Duration::from_millis(self.consensus.now_ms().saturating_sub(*moved_ms));
+        Ok(kept.includes(tag, age) || self.was_pulled(repository, kept, digest, *moved_ms)?)
+    }
+
+    /// Whether a rule keeps a manifest because it, or one of the manifests below it, was pulled recently. Putting or
+    /// moving a tag counts as well: `used_ms` is the time, in milliseconds since the Unix epoch.
+    fn was_pulled(
+        &self,
+        repository: &RepositoryName,
+        kept: &Kept<'_>,
+        digest: &Digest,
+        used_ms: u64,
+    ) -> Result<bool, StorageError> {
+        let Some(within) = kept.pulled else { return Ok(false) };
+        let (registry, now_ms) = (self.consensus.registry(), self.consensus.now_ms());
+        let is_recent = |time_ms, within| Duration::from_millis(now_ms.saturating_sub(time_ms)) < within;
+        // Until pulls have been recorded for this time, the last one may be unknown.
+        if is_recent(used_ms, within)
+            || registry.pulls_recorded_since_ms()?.is_none_or(|since| is_recent(since, within))
+        {
+            return Ok(true);
+        }
+        // The same goes for the pulls at a site that this one has taken over from.
+        if registry.follows()?.iter().any(|it| it.scope.covers(repository.as_str()) && is_recent(it.since_ms, within)) {
+            return Ok(true);
+        }
+        for digest in ImageGraph::new(registry, repository).digests(*digest)? {
+            if registry.pulled_ms(repository, &digest)?.is_some_and(|pulled| is_recent(pulled, within + PULLS_LATE)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The images of a repository without a tag that a rule deletes, now or later.
+    pub(super) fn untagged(
+        &self,
+        repository: &RepositoryName,
+        rules: &Rules,
+        kept: Option<&Kept<'_>>,
+        in_use: &InUse,
+    ) -> Result<Vec<Untagged>, StorageError> {
+        let consensus = &self.consensus;
+        let mut found = Vec::new();
+        for untagged in consensus.registry().untagged(repository, rules)? {
+            let is_kept = match kept {
+                Some(kept) => self.was_pulled(repository, kept, &untagged.digest, untagged.since_ms)?,
+                None => false,
+            };
+            let is_signature = match ImageGraph::new(consensus.registry(), repository).subject_of(&untagged.digest)? {
+                // A rollback may still bring its image back.
+                Some(subject) => {
+                    in_use.holds_signatures(repository)
+                        || consensus.registry().former_manifest(repository, &subject)?.is_some()
+                }
+                None => false,
+            };
+            let runs = in_use.has_digest(repository, &untagged.digest)
+                || in_use.needs_signatures_of(repository, &untagged.digest);
+            let is_evidence = ImageGraph::new(consensus.registry(), repository).has_blocked(untagged.digest)?;
+            if !is_kept && !is_signature && !runs && !is_evidence {
+                found.push(untagged);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Makes all nodes report which manifests their clients pulled, and waits until this one has applied that.
+    ///
+    /// # Errors
+    /// There is no quorum, or a node that is reachable has not reported.
+    pub(crate) async fn report_pulls(&self) -> Result<(), CollectError> {
+        let (own, members) = (self.blobs.node_id(), self.consensus.members());
+        let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
+        let asked = others.map(|member| async move {
+            match self.blobs.peers().report_pulls(member).await {
+                // Releases that record no pulls.
+                Err(PeerError::Refused { status: reqwest::StatusCode::NOT_FOUND, .. }) => Ok(()),
+                reported => reported,
+            }
+        });
+        let (here, elsewhere) =
+            futures::join!(self.pulls().report(&self.consensus), futures::future::try_join_all(asked));
+        self.consensus.read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
+        here.and(elsewhere.map(drop).map_err(Into::into)).map_err(CollectError::Pulls)
+    }
+
+    fn each_tag(
+        &self,
+        repository: &RepositoryName,
+        planned: &BTreeMap<Tag, Option<TagRecord>>,
+        mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let (registry, mut after) = (self.consensus.registry(), None::<Tag>);
+        let mut visit = |tag: &Tag, record: &TagRecord| {
+            let (repository, tag, revision) = (repository.clone(), tag.clone(), record.pushed_revision());
+            each(ExpiredTag {
+                repository,
+                tag,
+                digest: record.digest,
+                moved_ms: record.time_ms,
+                revision,
+                reason: Arc::default(),
+            })
+        };
+        planned.iter().try_for_each(|(tag, record)| record.as_ref().map_or(Ok(()), |record| visit(tag, record)))?;
+        loop {
+            let page = registry.tag_records(repository, after.as_ref(), PAGE)?;
+            after = page.last().map(|(tag, _)| tag.clone());
+            page.iter()
+                .filter(|(tag, _)| !planned.contains_key(tag))
+                .try_for_each(|(tag, record)| visit(tag, record))?;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The size of the blobs that a repository no longer needs when these manifests lose so many tags.
+    fn size_of(&self, repository: &RepositoryName, manifests: HashMap<Digest, usize>) -> Result<u64, StorageError> {
+        let registry = self.consensus.registry();
+        let (mut uses, mut bytes) = (HashMap::<Digest, u64>::new(), 0);
+        let mut unneeded = HashMap::new();
+        for (digest, tags) in manifests {
+            if registry.tags_of(repository, &digest, None, tags + 1)?.len() > tags {
+                continue;
+            }
+            for (part, record) in ImageGraph::new(registry, repository).manifests(digest)? {
+                let is_tagged = part != digest && !registry.tags_of(repository, &part, None, 1)?.is_empty();
+                unneeded.extend(record.filter(|_| !is_tagged).map(|record| (part, record)));
+            }
+        }
+        for manifest in unneeded.into_values() {
+            bytes += manifest.size;
+            manifest.blobs.iter().for_each(|blob| *uses.entry(*blob).or_default() += 1);
+        }
+        for (blob, count) in uses {
+            bytes += registry.link(repository, &blob)?.filter(|link| link.uses <= count).map_or(0, |link| link.size);
+        }
+        Ok(bytes)
+    }
+}
+
+/// The place of a tag among those of its repository, from the oldest to the newest. Several may move in the same
+/// millisecond, such as those of an import, and one log entry may move several.
+fn position(tag: &ExpiredTag) -> (u64, u64, Tag) {
+    (tag.moved_ms, tag.revision, tag.tag.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_tags_that_moved_at_the_same_time_the_one_of_the_later_revision_is_newer() {
+        let position = |tag: &str, moved_ms, revision| {
+            let (repository, tag) = ("app".parse().unwrap(), tag.parse().unwrap());
+            let digest = Digest::of(flotilla_storage::Algorithm::Sha256, b"");
+            position(&ExpiredTag { repository, tag, digest, moved_ms, revision, reason: Arc::default() })
+        };
+        assert!(position("1.9.0", 5, 7) < position("1.10.0", 5, 8));
+        assert!(position("1.10.0", 5, 8) < position("1.8.0", 6, 7), "it was pushed again");
+        assert!(position("a", 5, 8) < position("b", 5, 8));
+    }
+
+    #[test]
+    fn signatures_belong_to_their_image() {
+        let hex = "ab".repeat(32);
+        let companion = |tag: &str| tag.parse::<Tag>().expect("a tag").companion_of().map(|digest| digest.to_string());
+        let digest = Some(format!("sha256:{hex}"));
+        assert_eq!(companion(&format!("sha256-{hex}.sig")), digest);
+        assert_eq!(companion(&format!("sha256-{hex}")), digest);
+        assert_eq!(companion("v1-rc.2"), None);
+        assert_eq!(companion(&format!("sha256-{}", &hex[1..])), None);
+    }
+}

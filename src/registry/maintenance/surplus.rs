@@ -1,0 +1,71 @@
+//! Removes copies that belong on other nodes, once all of these nodes have theirs. So the layout may change at any
+//! time, and no blob ever has fewer copies than before.
+
+use std::time::Duration;
+
+use flotilla_raft::Member;
+use flotilla_storage::{Digest, StorageError};
+use futures::future::join_all;
+
+use super::Upkeep;
+use crate::blobs::placement;
+use crate::process::blocking::blocking;
+
+/// How often to check the remaining copies.
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How many copies are checked at a time.
+const ASKED_AT_ONCE: usize = 32;
+
+impl Upkeep {
+    /// Removes copies that belong on other nodes and have arrived there. One that fails does not stop the others.
+    pub(super) async fn remove_surplus(self) -> Result<(), StorageError> {
+        let mut result = Ok(());
+        for some in self.blobs.tally().surplus().chunks(ASKED_AT_ONCE) {
+            for (digest, gone) in join_all(some.iter().map(|digest| self.leave(*digest))).await {
+                match gone {
+                    Ok(true) => tracing::debug!(%digest, "removed a copy that belongs on other nodes"),
+                    Ok(false) => {}
+                    Err(error) => result = Err(error),
+                }
+            }
+        }
+        result
+    }
+
+    /// Removes one copy if all nodes that should have the blob have it. Returns whether it was removed.
+    async fn leave(&self, digest: Digest) -> (Digest, Result<bool, StorageError>) {
+        let (revision, members) = (self.consensus.layout_revision(), self.consensus.members());
+        let copies = self.blobs.copies_of(&digest);
+        let placed = placement::placed(&digest, &members, copies);
+        if placed.is_empty() || placed.contains(&self.blobs.node_id()) {
+            return (digest, Ok(false));
+        }
+        // From here on, if this node promises the bytes to another one, it keeps them.
+        self.consensus.promises().leave(&digest);
+        let keepers: Vec<&Member> = members.iter().filter(|member| placed.contains(&member.id)).collect();
+        let asked = keepers.iter().map(|keeper| self.blobs.peers().holds(keeper, &digest, revision));
+        if !join_all(asked).await.into_iter().all(|kept| kept.unwrap_or(false)) {
+            self.consensus.promises().stay(&digest);
+            return (digest, Ok(false));
+        }
+        let upkeep = self.clone();
+        let removed = blocking(move || {
+            let consensus = &upkeep.consensus;
+            // If the layout has changed, other nodes should have been asked.
+            let is_same = || consensus.layout_revision() == revision;
+            let removed =
+                consensus.promises().remove_leaving(&digest, is_same, || upkeep.blobs.disk().take_out(&digest));
+            // Dropped here, where it may take a while.
+            removed.map(|taken| taken.map(drop))
+        });
+        match removed.await {
+            Ok(Some(Ok(()))) => {
+                self.blobs.tally().forget(&digest);
+                (digest, Ok(true))
+            }
+            Ok(None) => (digest, Ok(false)),
+            Ok(Some(Err(error))) | Err(error) => (digest, Err(error)),
+        }
+    }
+}

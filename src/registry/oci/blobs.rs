@@ -1,0 +1,165 @@
+//! Blobs: pull, delete, and mount from another repository. Pushes are in `uploads`.
+
+use actix_web::http::Method;
+use actix_web::http::header::LOCATION;
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
+use flotilla_raft::rules::PUSH_MS;
+use flotilla_raft::{Command, LinkRecord, ReadError, Refusal, RepositoryName, actor};
+use flotilla_storage::Digest;
+use tokio::sync::Semaphore;
+use uuid::Uuid;
+
+use super::content;
+use super::{DOCKER_CONTENT_DIGEST, Oci};
+use crate::http::FLOTILLA_REVISION;
+use crate::http::error::HttpError;
+use crate::http::record::HandlerNotes;
+use crate::http::request::query;
+use crate::http::{checked, decimal};
+use crate::process::request_id;
+use crate::registry::view::{Handout, Item, Purpose, Repository, View};
+
+/// The most touches that may run in the background. Beyond that, a later `HEAD` of the same blob has to do it.
+static TOUCHES: Semaphore = Semaphore::const_new(64);
+
+/// `GET` and `HEAD /v2/<name>/blobs/<digest>`
+pub(crate) async fn get(
+    oci: &Oci,
+    request: &HttpRequest,
+    repository: &Repository,
+    digest: &str,
+) -> Result<HttpResponse, HttpError> {
+    let digest: Digest = digest.parse()?;
+    let found = oci.find(|| Ok(repository.content(Item::Blob(digest), Purpose::Pull)?)).await?;
+    let unknown = || HttpError::blob_unknown(&digest).revision(oci.consensus.applied_index());
+    let grant = found.and_then(Handout::granted).ok_or_else(unknown)?;
+    // Clients only upload blobs that they do not find. This one may be lost, and another push brings it back.
+    if request.method() == Method::HEAD && !oci.blobs.is_available(&digest).await? {
+        return Err(unknown());
+    }
+    // The response need not wait for the log, because apply checks again: if the blob is collected before the touch is
+    // applied, the manifest that names it is refused (invariant I22).
+    if request.method() == Method::HEAD
+        && let Some(link) = repository.link(&digest)?
+        && let Some(touch) = touch(oci, repository.name(), &digest, &link)
+        && let Ok(turn) = TOUCHES.try_acquire()
+    {
+        tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), async move {
+            touch.await;
+            drop(turn);
+        })));
+    }
+    let mut answer = HttpResponse::Ok();
+    answer.insert_header((FLOTILLA_REVISION, decimal(grant.revision())));
+    content::send(oci, request, answer, &grant).await
+}
+
+/// `DELETE /v2/<name>/blobs/<digest>`: the blob stays in other repositories.
+pub(crate) async fn delete(oci: &Oci, repository: &Repository, digest: &str) -> Result<HttpResponse, HttpError> {
+    oci.remove(repository, Command::UnlinkBlob { repository: repository.name().clone(), digest: digest.parse()? }).await
+}
+
+/// The `mount` of `POST /v2/<name>/blobs/uploads/?mount=<digest>[&from=<name>]`; `None` if the client has to upload the
+/// blob.
+///
+/// A mount is an optimisation. If anything is wrong with it, the client gets an upload session, as it expects.
+pub(crate) async fn mount(
+    oci: &Oci,
+    request: &HttpRequest,
+    target: &Repository,
+) -> Result<Option<HttpResponse>, HttpError> {
+    let repository = target.name();
+    let Some(digest) = query(request, "mount").and_then(|digest| digest.parse::<Digest>().ok()) else {
+        return Ok(None);
+    };
+    let from = match query(request, "from").map(|name| name.parse::<RepositoryName>()) {
+        None => None,
+        Some(Ok(from)) => Some(from),
+        Some(Err(_)) => return Ok(None),
+    };
+    let also = from.iter().map(ToString::to_string).collect();
+    request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
+    let view = View::of(request)?;
+    // If all copies are lost, an upload brings the blob back.
+    if !oci.blobs.is_available(&digest).await? {
+        return Ok(None);
+    }
+    if let Some(held) = target.link(&digest)? {
+        if let Some(touch) = touch(oci, repository, &digest, &held) {
+            touch.await;
+        }
+        return Ok(Some(mounted(repository, &digest, held.revision)));
+    }
+    // Otherwise, anyone could get a blob of any repository by its digest.
+    let source = from.clone().and_then(|from| view.repository(from));
+    if source.is_none() && !view.client().is_unrestricted() {
+        return Ok(None);
+    }
+    // An upload makes the missing copies.
+    if !oci.blobs.has_copies_for(from.as_ref(), repository) {
+        return Ok(None);
+    }
+    // Checked before proposing, because most attempts fail and each would add an entry to the log.
+    let mut size = size_at_source(&view, source.as_ref(), &digest)?;
+    if size.is_none() {
+        match oci.consensus.read_barrier().await {
+            Ok(()) => size = size_at_source(&view, source.as_ref(), &digest)?,
+            // Without a quorum, the upload reports the error.
+            Err(ReadError::NoQuorum) => {}
+            Err(error @ ReadError::Stopped) => return Err(error.into()),
+        }
+    }
+    let Some(size) = size else { return Ok(None) };
+    oci.blobs.make_room(repository, &digest, size).await?;
+    let answer = oci
+        .consensus
+        .propose(Uuid::new_v4(), Command::MountBlob { repository: repository.clone(), from, digest })
+        .await?;
+    match answer.result {
+        Ok(_) => Ok(Some(mounted(repository, &digest, answer.revision))),
+        Err(Refusal::BlobUnknown | Refusal::RepositoryUnknown | Refusal::HoldersGone) => Ok(None),
+        Err(refusal) => Err(refusal.into()),
+    }
+}
+
+/// A client that finds a blob here may rely on it, so a blob that no manifest names is kept for another grace time.
+/// This adds an entry to the log, so it is only done after half of the time has passed; `None` before that.
+fn touch(
+    oci: &Oci,
+    repository: &RepositoryName,
+    digest: &Digest,
+    link: &LinkRecord,
+) -> Option<impl Future<Output = ()> + Send + 'static> {
+    let unused_ms = oci.consensus.now_ms().saturating_sub(link.unused_since_ms);
+    let rules = oci.consensus.rules();
+    let kept_ms = rules.quotas(repository).next().map_or(u64::MAX, |_| PUSH_MS).min(rules.garbage_grace_ms());
+    if link.uses > 0 || unused_ms < kept_ms / 2 {
+        return None;
+    }
+    let (consensus, repository, digest) = (oci.consensus.clone(), repository.clone(), *digest);
+    Some(async move {
+        if let Err(error) = consensus.propose(Uuid::new_v4(), Command::TouchBlob { repository, digest }).await {
+            tracing::debug!(%digest, %error, "cannot extend the grace time of a blob");
+        }
+    })
+}
+
+/// The size in bytes of a blob in the repository that it is mounted from, or else in any; `None` if it is not there.
+fn size_at_source(view: &View, source: Option<&Repository>, digest: &Digest) -> Result<Option<u64>, HttpError> {
+    if let Some(source) = source {
+        return Ok(source.link(digest)?.map(|link| link.size));
+    }
+    let registry = view.everything()?;
+    if !registry.blob_exists(digest)? {
+        return Ok(None);
+    }
+    Ok(registry.file_blob(digest)?.or(registry.body(digest)?.map(|body| body.len() as u64)))
+}
+
+fn mounted(repository: &RepositoryName, digest: &Digest, revision: u64) -> HttpResponse {
+    HttpResponse::Created()
+        .insert_header((LOCATION, checked(format_args!("/v2/{repository}/blobs/{digest}"))))
+        .insert_header((DOCKER_CONTENT_DIGEST, checked(digest)))
+        .insert_header((FLOTILLA_REVISION, decimal(revision)))
+        .finish()
+}

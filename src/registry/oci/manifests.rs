@@ -1,0 +1,385 @@
+//! Manifests: push, pull and delete, by tag and by digest.
+
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use actix_web::http::header::{self, HeaderName, HeaderValue};
+use actix_web::{HttpRequest, HttpResponse, web};
+use bytes::Bytes;
+use flotilla_raft::command::INLINE_BODY_MAX;
+use flotilla_raft::{
+    Answer, Body, Command, Condition, ManifestPut, ManifestRecord, Referrer, RepositoryName, Tag, level,
+};
+use flotilla_storage::{Algorithm, Digest};
+use uuid::Uuid;
+
+use super::content::{self, Content};
+use super::extract::Reference;
+use super::manifest_document::{ManifestDocument, ManifestSource};
+use super::restore::Restore;
+use super::{DOCKER_CONTENT_DIGEST, Freshness, Oci};
+use super::{blocked, condition, nesting, past};
+use crate::http::FLOTILLA_REVISION;
+use crate::http::body::read_body;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::request::query_all;
+use crate::http::{checked, decimal};
+use crate::registry::view::{Handout, Item, Purpose, Repository};
+
+const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
+const OCI_TAG: HeaderName = HeaderName::from_static("oci-tag");
+
+/// The most `tag` parameters of one PUT; the specification asks for ten.
+const TAG_PARAMETERS_MAX: usize = 50;
+
+/// How often a tag is looked up while its manifests keep being deleted.
+const ATTEMPTS: usize = 3;
+
+/// The largest manifest, in bytes, that is hashed and parsed on the worker thread. Larger ones would delay other
+/// requests.
+const EXAMINE_INLINE_MAX: usize = 128 * 1024;
+
+/// `GET` and `HEAD /v2/<name>/manifests/<reference>`
+///
+/// `Accept` is ignored, because a reference names one document.
+pub(crate) async fn get(
+    oci: &Oci,
+    request: &HttpRequest,
+    repository: &Repository,
+    reference: &str,
+) -> Result<HttpResponse, HttpError> {
+    // A reference that cannot be a tag gets the same 404 as an unknown tag.
+    let parsed = Reference::parse(reference).map_err(|error| match reference.contains(':') {
+        true => error,
+        false => HttpError::manifest_unknown(reference),
+    })?;
+    let mut answer = HttpResponse::Ok();
+    let (digest, handout, tag_revision) = match parsed {
+        Reference::Tag(tag) => {
+            let found = match past::revision(oci, request).await? {
+                Some(revision) => by_tag_at(oci, repository, &tag, revision).await?,
+                None => by_tag(oci, repository, &tag).await?,
+            };
+            if let Some(warning) = found.freshness.warning() {
+                answer.insert_header(warning);
+            }
+            (found.digest, found.handout, Some(found.revision))
+        }
+        Reference::Digest(digest) => {
+            let found = oci.find(|| Ok(repository.content(Item::Manifest(digest), Purpose::Pull)?)).await?;
+            (digest, found.ok_or_else(|| unknown(oci, reference))?, None)
+        }
+    };
+    let Handout::Granted(grant) = handout else {
+        return Err(Box::pin(blocked::refusal(oci, request, repository, digest)).await?);
+    };
+    answer.insert_header((FLOTILLA_REVISION, decimal(tag_revision.unwrap_or(grant.revision()))));
+    oci.pulls.note(repository.name(), &digest);
+    content::send(oci, request, answer, &grant).await
+}
+
+struct Tagged {
+    digest: Digest,
+    handout: Handout,
+    revision: u64,
+    freshness: Freshness,
+}
+
+async fn by_tag(oci: &Oci, repository: &Repository, tag: &Tag) -> Result<Tagged, HttpError> {
+    let freshness = oci.catch_up().await?;
+    // Between the two lookups, the tag may move and its old manifest may be deleted. The next attempt finds the new
+    // one.
+    for _ in 0..ATTEMPTS {
+        let Some(found) = repository.tag(tag)? else { break };
+        if let Some(handout) = repository.content(Item::Manifest(found.digest), Purpose::Pull)? {
+            return Ok(Tagged { digest: found.digest, handout, revision: found.revision, freshness });
+        }
+    }
+    Err(freshness.missing(unknown(oci, tag)))
+}
+
+/// The manifest of a tag at an earlier revision. A manifest that was deleted since is kept for as long as the revision
+/// can be read.
+async fn by_tag_at(oci: &Oci, repository: &Repository, tag: &Tag, revision: u64) -> Result<Tagged, HttpError> {
+    let absent = || past::tag_did_not_exist(repository, tag, revision).revision(revision);
+    let (began, digest) = past::tag_at(oci, repository, tag, revision).await?.ok_or_else(absent)?;
+    let handout = repository.content(Item::KeptManifest(digest), Purpose::Pull)?.ok_or_else(|| unknown(oci, digest))?;
+    Ok(Tagged { digest, handout, revision: began, freshness: Freshness::Current })
+}
+
+fn unknown(oci: &Oci, reference: impl std::fmt::Display) -> HttpError {
+    HttpError::manifest_unknown(reference).revision(oci.consensus.applied_index())
+}
+
+/// `PUT /v2/<name>/manifests/<reference>`
+pub(crate) async fn put(
+    oci: &Oci,
+    request: &HttpRequest,
+    repository: RepositoryName,
+    reference: &str,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let reference = Reference::parse(reference)?;
+    let tags = match &reference {
+        Reference::Tag(tag) => vec![tag.clone()],
+        Reference::Digest(_) => tag_parameters(request)?,
+    };
+    let condition = condition::of(request)?;
+    if condition.is_some() && tags.is_empty() {
+        return Err(HttpError::bad_request(Code::Unsupported, "conditions apply to tags, but this request sets none"));
+    }
+    let content_type = match request.headers().get(header::CONTENT_TYPE).map(HeaderValue::to_str) {
+        None => None,
+        Some(Ok(text)) => Some(text.to_owned()),
+        Some(Err(_)) => return Err(invalid("Content-Type is not ASCII")),
+    };
+    oci.blobs.require_room().await?;
+    let (limit, pause) = (oci.config.max_manifest_size.as_u64(), oci.config.body_timeout);
+    let mut memory = oci.bodies.share();
+    let too_large =
+        || format!("a manifest may have at most {limit} bytes; an administrator can raise `max_manifest_size`");
+    let bytes =
+        read_body(request, payload, limit, pause, &mut memory).await.map_err(|error| error.if_too_large(too_large))?;
+    let restore = Restore::of(request)?;
+    let source = restore.map_or(ManifestSource::Pushed, |_| ManifestSource::Served);
+    let (digest, document) = examine(oci, &reference, source, content_type, bytes.clone()).await?;
+
+    let put = ManifestPut { tags: tags.clone(), condition, ..described(&repository, digest, &bytes, document) };
+    let subject = put.subject;
+    nesting::check(request, &put).await?;
+    let warning = blocked::warning(oci, &digest, &put.manifests).await?;
+    oci.blobs.make_room(&repository, &digest, put.size).await?;
+    let Restore { is_fetched, is_partial } = restore.unwrap_or_default();
+    let is_known = Repository::of(request)?.manifest(&digest)?.is_some();
+    let stored = propose(oci, put, &bytes, |put| command(oci, put, is_fetched, is_partial)).await?;
+    stored.result.map_err(|refusal| HttpError::from(refusal).revision(stored.revision))?;
+    oci.hot.put(digest, bytes);
+    // A new manifest has the time of its push, and nobody has pulled it yet.
+    if is_known {
+        oci.pulls.note(&repository, &digest);
+    }
+
+    let mut answer = HttpResponse::Created();
+    answer.insert_header((header::LOCATION, checked(format_args!("/v2/{repository}/manifests/{digest}"))));
+    answer.insert_header((DOCKER_CONTENT_DIGEST, checked(digest)));
+    answer.insert_header((FLOTILLA_REVISION, decimal(stored.revision)));
+    if let Some(subject) = subject {
+        answer.insert_header((OCI_SUBJECT, checked(subject)));
+    }
+    if let Some(warning) = warning {
+        answer.insert_header((header::WARNING, warning));
+    }
+    if matches!(reference, Reference::Digest(_)) {
+        tags.iter().for_each(|tag| {
+            answer.append_header((OCI_TAG, checked(tag)));
+        });
+    }
+    Ok(answer.finish())
+}
+
+/// The command that stores a manifest, without tags. Its body is set when it is proposed.
+fn described(repository: &RepositoryName, digest: Digest, bytes: &Bytes, document: ManifestDocument) -> ManifestPut {
+    ManifestPut {
+        repository: repository.clone(),
+        digest,
+        media_type: document.media_type,
+        size: bytes.len() as u64,
+        body: Body::Inline(Bytes::new()),
+        tags: Vec::new(),
+        blobs: document.blobs,
+        manifests: document.manifests,
+        either: document.either,
+        subject: document.subject,
+        artifact_type: document.artifact_type,
+        annotations: document.annotations,
+        condition: None,
+        mentions: document.mentions,
+    }
+}
+
+/// The bytes of a manifest, also if it is blocked or only kept for history. They are for the node's own use: what a client gets
+/// comes from [`Repository::content`].
+///
+/// # Errors
+/// 503 if no node that has them can be reached.
+pub(crate) async fn bytes(oci: &Oci, digest: &Digest, record: &ManifestRecord) -> Result<Bytes, HttpError> {
+    Content { digest: *digest, size: record.size, inline: record.inline, media_type: "", hot: false }.read(oci).await
+}
+
+/// How long to wait until this node has applied a manifest that it stored.
+pub(super) const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Where a manifest comes from that no client pushes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// This registry: its history, or another repository.
+    Registry,
+    /// Another registry, where it can be fetched again.
+    Upstream,
+}
+
+/// Stores a manifest that no client pushes. With a tag, also moves it, if it meets the condition.
+///
+/// # Errors
+/// Those of a push.
+pub(crate) async fn store(
+    oci: &Oci,
+    repository: &RepositoryName,
+    tag: Option<(Tag, Condition)>,
+    digest: Digest,
+    media_type: Option<String>,
+    bytes: Bytes,
+    origin: Origin,
+) -> Result<(), HttpError> {
+    let (_, document) =
+        examine(oci, &Reference::Digest(digest), ManifestSource::Served, media_type, bytes.clone()).await?;
+    let (tags, condition) = tag.map_or((Vec::new(), None), |(tag, condition)| (vec![tag], Some(condition)));
+    let put = ManifestPut { tags, condition, ..described(repository, digest, &bytes, document) };
+    let stored = propose(oci, put, &bytes, |put| command(oci, put, origin == Origin::Upstream, false)).await?;
+    // Otherwise, the next client would make this node fetch it again.
+    oci.consensus.wait_applied(stored.revision, APPLIED_WITHIN).await;
+    stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))
+}
+
+/// What a list of referrers shows for a stored manifest, according to its bytes.
+///
+/// # Errors
+/// Those of [`bytes()`].
+pub(super) async fn as_referrer(oci: &Oci, digest: &Digest, record: &ManifestRecord) -> Result<Referrer, HttpError> {
+    let bytes = bytes(oci, digest, record).await?;
+    let media_type = Some(record.media_type.clone());
+    let (_, document) = examine(oci, &Reference::Digest(*digest), ManifestSource::Served, media_type, bytes).await?;
+    Ok(Referrer {
+        media_type: document.media_type,
+        size: record.size,
+        artifact_type: document.artifact_type,
+        annotations: document.annotations,
+    })
+}
+
+/// Verifies a manifest of another site, and stores it with the command that `command` makes.
+///
+/// # Errors
+/// Those of a push, except for a refusal, which is in the answer.
+pub(crate) async fn store_with(
+    oci: &Oci,
+    repository: &RepositoryName,
+    digest: Digest,
+    media_type: String,
+    bytes: Bytes,
+    command: impl Fn(Box<ManifestPut>) -> Command,
+) -> Result<Answer, HttpError> {
+    let (_, document) =
+        examine(oci, &Reference::Digest(digest), ManifestSource::Served, Some(media_type), bytes.clone()).await?;
+    propose(oci, described(repository, digest, &bytes, document), &bytes, command).await
+}
+
+/// The tags that a PUT by digest also sets (specification, end-7b).
+fn tag_parameters(request: &HttpRequest) -> Result<Vec<Tag>, HttpError> {
+    let values = query_all(request, "tag");
+    if values.len() > TAG_PARAMETERS_MAX {
+        let message = format!("at most {TAG_PARAMETERS_MAX} tags in one request");
+        return Err(HttpError::new(StatusCode::URI_TOO_LONG, Code::ManifestInvalid, message));
+    }
+    let mut tags = Vec::with_capacity(values.len());
+    for value in values {
+        let tag: Tag = value.parse()?;
+        if !tags.contains(&tag) {
+            tags.push(tag);
+        }
+    }
+    Ok(tags)
+}
+
+/// Checks the bytes against their reference and parses them.
+async fn examine(
+    oci: &Oci,
+    reference: &Reference,
+    source: ManifestSource,
+    content_type: Option<String>,
+    bytes: Bytes,
+) -> Result<(Digest, ManifestDocument), HttpError> {
+    let named = match reference {
+        Reference::Tag(_) => None,
+        Reference::Digest(digest) => Some(*digest),
+    };
+    let size = bytes.len();
+    let examine = move || {
+        let digest = Digest::of(named.map_or(Algorithm::Sha256, |digest| digest.algorithm()), &bytes);
+        if named.is_some_and(|named| named != digest) {
+            return Err(HttpError::bad_request(
+                Code::DigestInvalid,
+                format!("the digest does not match: the body has {digest}"),
+            ));
+        }
+        let document = ManifestDocument::parse_from(source, content_type.as_deref(), &bytes).map_err(invalid)?;
+        Ok((digest, document))
+    };
+    if size <= EXAMINE_INLINE_MAX {
+        return examine();
+    }
+    let memory = oci.memory_to_read(size).await?;
+    blocking_http(move || {
+        let _memory = memory;
+        examine()
+    })
+    .await
+}
+
+fn invalid(reason: impl std::fmt::Display) -> HttpError {
+    HttpError::bad_request(Code::ManifestInvalid, format!("the manifest is not valid: {reason}"))
+}
+
+/// The command for a manifest. At a level that cannot record where it came from, or that it is partial, it counts as pushed.
+fn command(oci: &Oci, put: Box<ManifestPut>, is_fetched: bool, is_partial: bool) -> Command {
+    let level = oci.consensus.level();
+    if is_partial && level >= level::PARTIAL_RESTORE {
+        Command::RestorePartialManifest { put, is_fetched }
+    } else if is_fetched && level >= level::EVICTION {
+        Command::FetchManifest(put)
+    } else {
+        Command::PutManifest(put)
+    }
+}
+
+/// Stores the bytes first, then proposes the manifest.
+async fn propose(
+    oci: &Oci,
+    put: ManifestPut,
+    bytes: &Bytes,
+    command: impl Fn(Box<ManifestPut>) -> Command,
+) -> Result<Answer, HttpError> {
+    let with_body = |body| {
+        let command = command(Box::new(ManifestPut { body, ..put.clone() }));
+        async { Ok(oci.consensus.propose(Uuid::new_v4(), command).await?) }
+    };
+    match put.size <= INLINE_BODY_MAX {
+        true => with_body(Body::Inline(bytes.clone())).await,
+        false => oci.blobs.store(&put.repository, bytes.clone(), &put.digest).await?.commit(with_body).await,
+    }
+}
+
+/// `DELETE /v2/<name>/manifests/<reference>`: by tag, deletes only the tag; by digest, deletes the manifest and all its
+/// tags.
+pub(crate) async fn delete(
+    oci: &Oci,
+    request: &HttpRequest,
+    repository: &Repository,
+    reference: &str,
+) -> Result<HttpResponse, HttpError> {
+    let condition = condition::of(request)?;
+    let name = repository.name().clone();
+    let command = match Reference::parse(reference) {
+        Ok(Reference::Tag(tag)) => Command::DeleteTag { repository: name, tag, condition },
+        Ok(Reference::Digest(_)) if condition.is_some() => {
+            return Err(HttpError::bad_request(Code::Unsupported, "conditions apply to tags, not to manifests"));
+        }
+        Ok(Reference::Digest(digest)) => {
+            oci.check_deletable(repository, Some(digest)).await?;
+            Command::DeleteManifest { repository: name, digest }
+        }
+        Err(error) if reference.contains(':') => return Err(error),
+        Err(_) => return Err(unknown(oci, reference)),
+    };
+    oci.remove(repository, command).await
+}

@@ -1,0 +1,137 @@
+//! Points a tag at an earlier image, and brings that image back if it was deleted.
+
+use flotilla_raft::{
+    Command, Condition, FormerManifest, Referrer, Refusal, Tag, TagChange, TagRollback, UndoAction, UndoStep, level,
+};
+use flotilla_storage::{Digest, StorageError};
+use uuid::Uuid;
+
+use super::manifest_document::DESCRIPTORS_MAX;
+use super::manifests::{self, APPLIED_WITHIN, Origin};
+use super::{Oci, past};
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::registry::view::Repository;
+
+/// The most manifests that a rollback brings back, because other entries wait while it is applied: the largest index with its
+/// entries.
+const MANIFESTS_MAX: usize = DESCRIPTORS_MAX + 1;
+
+/// The most referrers that a rollback reads again. Apply refuses it if it needs more.
+const REFERRERS_MAX: usize = 100;
+
+/// The result of a rollback.
+pub(crate) struct MovedTag {
+    /// The revision of the change.
+    pub(crate) revision: u64,
+    /// The manifest that the tag points at now.
+    pub(crate) digest: Digest,
+}
+
+/// Points a tag at the same manifest as at an earlier revision, if the tag meets the condition.
+///
+/// # Errors
+/// 404 if the tag did not exist then or its image is no longer kept, 410 if the revision is no longer kept, and those of a push.
+pub(crate) async fn roll_back(
+    oci: &Oci,
+    repository: &Repository,
+    tag: Tag,
+    to_revision: u64,
+    condition: Option<Condition>,
+) -> Result<MovedTag, HttpError> {
+    oci.consensus.read_barrier().await?;
+    past::reach(oci, to_revision).await?;
+    let Some((_, digest)) = past::tag_at(oci, repository, &tag, to_revision).await? else {
+        if repository.deletion()?.is_some_and(|deletion| to_revision < deletion.ended) {
+            let message = format!("{repository} was deleted: run `flotilla repository restore {repository}` first");
+            return Err(HttpError::not_found(Code::ManifestUnknown, message));
+        }
+        return Err(past::tag_did_not_exist(repository, &tag, to_revision));
+    };
+    let read = repository.clone();
+    let deleted = blocking_http(move || deleted_parts(&read, digest)).await?;
+    if deleted.is_empty() && repository.manifest(&digest)?.is_none() {
+        return Err(HttpError::manifest_unknown(digest).revision(oci.consensus.applied_index()));
+    }
+    let name = repository.name().clone();
+    let command = if oci.consensus.level() >= level::PRECONDITIONS {
+        if deleted.len() > MANIFESTS_MAX {
+            return Err(HttpError::conflict(format!(
+                "this image has {} deleted manifests, and a rollback brings back up to {MANIFESTS_MAX}: \
+                 use `flotilla undo`, or push the image again",
+                deleted.len()
+            )));
+        }
+        let referrers = lost_referrers(oci, &deleted).await?;
+        let deleted = deleted.into_iter().map(|(part, _)| part).collect();
+        Command::RollBackTag(Box::new(TagRollback { repository: name, tag, digest, condition, deleted, referrers }))
+    } else {
+        if let Some(refusal) = expected_refusal(oci, repository, &tag, digest, condition)? {
+            return Err(HttpError::from(refusal).revision(oci.consensus.applied_index()));
+        }
+        for (part, former) in deleted {
+            restore(oci, repository, part, former).await?;
+        }
+        Command::MoveTags(vec![TagChange { repository: name, tag, digest: Some(digest), condition }])
+    };
+    let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
+    answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
+    Ok(MovedTag { revision: answer.revision, digest })
+}
+
+/// The deleted manifests of an image, each before the indexes that list it. Does blocking I/O.
+fn deleted_parts(repository: &Repository, image: Digest) -> Result<Vec<(Digest, FormerManifest)>, StorageError> {
+    let mut parts = Vec::new();
+    for (digest, _) in repository.images().deleted_parts(image)? {
+        if let Some(former) = repository.former_manifest(&digest)? {
+            parts.push((digest, former));
+        }
+    }
+    Ok(parts)
+}
+
+/// The entries in lists of referrers that were not kept when these manifests were deleted.
+async fn lost_referrers(oci: &Oci, deleted: &[(Digest, FormerManifest)]) -> Result<Vec<(Digest, Referrer)>, HttpError> {
+    let mut referrers = Vec::new();
+    for (digest, former) in deleted.iter().filter(|(_, former)| !former.can_be_listed()).take(REFERRERS_MAX) {
+        referrers.push((*digest, manifests::as_referrer(oci, digest, &former.record).await?));
+    }
+    Ok(referrers)
+}
+
+/// Why apply would refuse to move the tag now. Below [`level::PRECONDITIONS`], a rollback takes several log entries. Only the last
+/// one checks this, and by then the image is back.
+fn expected_refusal(
+    oci: &Oci,
+    repository: &Repository,
+    tag: &Tag,
+    digest: Digest,
+    condition: Option<Condition>,
+) -> Result<Option<Refusal>, StorageError> {
+    let name = repository.name();
+    let current = repository.tag(tag)?.map(|record| record.digest);
+    if condition.is_some_and(|condition| !condition.is_met_by(current)) {
+        return Ok(Some(Refusal::ConditionFailed { repository: name.clone(), tag: tag.clone(), current }));
+    }
+    if current.is_some_and(|current| current != digest)
+        && let Some(rule) = oci.consensus.rules().immovable(name, tag)
+    {
+        return Ok(Some(Refusal::TagImmutable { repository: name.clone(), tag: tag.clone(), rule: rule.to_owned() }));
+    }
+    Ok(None)
+}
+
+/// Stores one deleted manifest again.
+async fn restore(oci: &Oci, repository: &Repository, digest: Digest, former: FormerManifest) -> Result<(), HttpError> {
+    // Only this brings back blobs that were deleted as well.
+    if oci.consensus.level() >= level::UNDO {
+        let step = UndoStep { repository: repository.name().clone(), action: UndoAction::Revive(digest) };
+        let answer = oci.consensus.propose(Uuid::new_v4(), Command::Undo(vec![step])).await?;
+        oci.consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
+        if repository.manifest(&digest)?.is_some() {
+            return Ok(());
+        }
+    }
+    let bytes = manifests::bytes(oci, &digest, &former.record).await?;
+    manifests::store(oci, repository.name(), None, digest, Some(former.record.media_type), bytes, Origin::Registry)
+        .await
+}

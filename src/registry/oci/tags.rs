@@ -1,0 +1,160 @@
+//! Lists repositories, and the tags of a repository, in pages.
+
+use actix_web::http::header::{HeaderValue, LINK};
+use actix_web::{HttpRequest, HttpResponse};
+use flotilla_raft::RepositoryName;
+use flotilla_storage::StorageError;
+use serde_json::json;
+
+use super::Oci;
+use super::extract::encoded;
+use crate::http::FLOTILLA_REVISION;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::request::query;
+use crate::http::{checked, decimal};
+use crate::registry::view::{Repository, View};
+
+/// The most entries on one page.
+const PAGE_MAX: usize = 10_000;
+
+/// `GET /v2/_catalog`: the repositories that the client may pull.
+pub(crate) async fn list_repositories(oci: &Oci, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+    let view = View::of(request)?;
+    let look = move |after: Option<&str>, limit: usize| {
+        Ok(Some(view.catalog(after, limit)?.into_iter().map(String::from).collect()))
+    };
+    let body = |repositories: &[&str]| json!({ "repositories": repositories });
+    Page::of(request)?.answer(oci, "/v2/_catalog", look, HttpError::internal, body).await
+}
+
+/// `GET /v2/<name>/tags/list`
+pub(crate) async fn list_tags(
+    oci: &Oci,
+    request: &HttpRequest,
+    repository: Repository,
+) -> Result<HttpResponse, HttpError> {
+    let name = repository.name().clone();
+    let look = move |after: Option<&str>, limit: usize| {
+        let tags = repository.tags(after, limit)?;
+        let is_known = !tags.is_empty() || repository.exists()?;
+        Ok(is_known.then(|| tags.into_iter().map(String::from).collect()))
+    };
+    list_tags_by(oci, request, &name, look).await
+}
+
+/// Whether a client asks for the tags that are stored here, and not for those of an upstream.
+pub(crate) fn wants_stored(request: &HttpRequest) -> bool {
+    query(request, "stored").is_some_and(|value| value == "true")
+}
+
+/// Responds with the tags that `look` finds after a name and up to a limit; with 404 if it returns `None`.
+pub(crate) async fn list_tags_by(
+    oci: &Oci,
+    request: &HttpRequest,
+    repository: &RepositoryName,
+    look: impl Fn(Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
+) -> Result<HttpResponse, HttpError> {
+    let unknown = || HttpError::not_found(Code::NameUnknown, format!("repository {repository} does not exist"));
+    let path = format!("/v2/{repository}/tags/list{}", if wants_stored(request) { "?stored=true" } else { "" });
+    Page::of(request)?.answer(oci, &path, look, unknown, |tags| json!({ "name": repository, "tags": tags })).await
+}
+
+/// The part of a list that a request asks for.
+struct Page {
+    limit: usize,
+    after: Option<String>,
+}
+
+impl Page {
+    /// Reads `n` and `last`.
+    ///
+    /// # Errors
+    /// 400 if `n` is not a number.
+    fn of(request: &HttpRequest) -> Result<Self, HttpError> {
+        let limit = match query(request, "n") {
+            None => PAGE_MAX,
+            Some(n) => count(&n).ok_or_else(|| HttpError::bad_request(Code::Unsupported, "n must be a number"))?,
+        };
+        Ok(Self { limit, after: query(request, "last").map(|last| last.into_owned()) })
+    }
+
+    /// Reads the page and returns it. It is up to date if there is a quorum.
+    async fn answer(
+        self,
+        oci: &Oci,
+        path: &str,
+        look: impl Fn(Option<&str>, usize) -> Result<Option<Vec<String>>, StorageError> + Send + 'static,
+        unknown: impl FnOnce() -> HttpError,
+        body: impl FnOnce(&[&str]) -> serde_json::Value,
+    ) -> Result<HttpResponse, HttpError> {
+        let freshness = oci.catch_up().await?;
+        let revision = oci.consensus.applied_index();
+        let Self { limit, after } = self;
+        // One entry more than requested shows whether there is a next page.
+        let found = blocking_http(move || look(after.as_deref(), limit + 1)).await?;
+        let found = found.ok_or_else(|| freshness.missing(unknown().revision(revision)))?;
+        let mut entries: Vec<&str> = found.iter().map(String::as_str).collect();
+        let more = entries.len() > limit;
+        entries.truncate(limit);
+
+        let mut answer = HttpResponse::Ok();
+        answer.insert_header((FLOTILLA_REVISION, decimal(revision)));
+        if let Some(warning) = freshness.warning() {
+            answer.insert_header(warning);
+        }
+        if let Some(last) = entries.last().filter(|_| more) {
+            answer.insert_header((LINK, next(path, limit, last)));
+        }
+        let list = serde_json::to_vec(&body(&entries)).map_err(|_| HttpError::internal())?;
+        answer.content_type("application/json");
+        // Counted, so that a client that does not read its responses cannot request more and more of them.
+        Ok(answer.body(oci.lists.share().hold(list)?))
+    }
+}
+
+/// Parses a number of entries, and limits it to one page. Only digits are accepted, not `+5` or ` 5`.
+fn count(text: &str) -> Option<usize> {
+    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    digits.then(|| text.parse().map_or(PAGE_MAX, |n: usize| n.min(PAGE_MAX)))
+}
+
+/// The `Link` to the page after `last` (RFC 5988). It is only a path, so that the client stays on the host that it
+/// used.
+fn next(path: &str, limit: usize, last: &str) -> HeaderValue {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    checked(format_args!("<{path}{separator}n={limit}&last={}>; rel=\"next\"", encoded(last)))
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::test::TestRequest;
+
+    use super::*;
+
+    fn page(query: &str) -> Option<(usize, Option<String>)> {
+        let request = TestRequest::with_uri(&format!("/v2/a/tags/list{query}")).to_http_request();
+        Page::of(&request).ok().map(|page| (page.limit, page.after))
+    }
+
+    #[test]
+    fn odd_values_of_n() {
+        assert_eq!(page(""), Some((PAGE_MAX, None)));
+        assert_eq!(page("?n=0"), Some((0, None)));
+        assert_eq!(page("?n=2&n=1"), Some((2, None)));
+        assert_eq!(page("?n=99999999999999999999999"), Some((PAGE_MAX, None)));
+        for bad in ["?n=-1", "?n=abc", "?n=", "?n=1.5", "?n=+5", "?n=%205"] {
+            assert_eq!(page(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn last_need_not_be_a_name() {
+        assert_eq!(page("?last=a%2Fb&n=3&ns=docker.io"), Some((3, Some("a/b".into()))));
+        assert_eq!(page("?last="), Some((PAGE_MAX, Some(String::new()))));
+    }
+
+    #[test]
+    fn links_are_paths_and_encoded() {
+        assert_eq!(next("/v2/_catalog", 2, "a/b~c_d"), "</v2/_catalog?n=2&last=a%2Fb~c_d>; rel=\"next\"");
+    }
+}

@@ -1,0 +1,344 @@
+//! Upload sessions over HTTP: open, send bytes, query, finish, cancel.
+//!
+//! A session belongs to the node that opened it. Requests that reach another node are forwarded to it as a stream
+//! ([`forward`]), and arrive here again through the peer port.
+
+mod content_range;
+mod forward;
+
+use actix_web::http::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue, LOCATION, RANGE};
+use actix_web::http::{Method, StatusCode};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
+use flotilla_raft::RepositoryName;
+use flotilla_storage::{Algorithm, Digest};
+use uuid::Uuid;
+
+use super::DOCKER_CONTENT_DIGEST;
+use crate::access::fairness::Claimant;
+use crate::blobs::BodyError;
+use crate::http::FLOTILLA_REVISION;
+use crate::http::error::{Code, HttpError};
+use crate::http::request::{header, query, query_all};
+use crate::http::{checked, decimal};
+use crate::registry::uploads::{OneRequest, Session, Turn, UploadError, Uploads, upload_id};
+use content_range::ChunkRange;
+use forward::Forwarded;
+
+/// The session's id, for clients that do not read it from `Location`.
+const DOCKER_UPLOAD_UUID: HeaderName = HeaderName::from_static("docker-upload-uuid");
+
+/// The first byte and the length of a `Content-Range`, for `super::properties`.
+#[cfg(any(fuzzing, test))]
+pub(super) fn parse_content_range(text: &str) -> Option<(u64, u64)> {
+    ChunkRange::parse(text).map(|range| (range.first(), range.length()))
+}
+
+/// `POST /v2/<name>/blobs/uploads/`: opens a session, or stores the whole blob at once with `?digest=`. The caller has
+/// already tried to mount the blob.
+///
+/// # Errors
+/// See [`refuse`]. 503 without a quorum or without disk space, because the upload could not be finished.
+pub(crate) async fn start(
+    uploads: &Uploads,
+    request: &HttpRequest,
+    repository: RepositoryName,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    // Checked, but not stored: bytes are hashed with sha256 while they arrive, and again at the end if the digest uses
+    // another algorithm.
+    announced_algorithm(request)?;
+    let digest = digest(request)?;
+    if !uploads.blobs().consensus().quorum_reachable() {
+        return Err(HttpError::unavailable(
+            "no quorum: uploads cannot be finished until most nodes are running again; try again later",
+        ));
+    }
+    uploads.blobs().require_room().await?;
+    let uploader = Claimant::current().ok_or_else(HttpError::internal)?.holder;
+    let session = uploads.open_session(&repository, uploader).map_err(|error| refuse(error, None))?;
+    let Some(digest) = digest else { return Ok(progress(StatusCode::ACCEPTED, &session)) };
+    let session = OneRequest(session);
+    let uploaded = async {
+        let mut turn = session.0.turn().await?;
+        turn.check_room(content_length(request).unwrap_or(0), Some(digest)).await?;
+        turn.append(payload.into_inner(), None).await?;
+        turn.finish(digest).await
+    };
+    let finished = uploaded.await.map_err(|error| refuse(error, None))?;
+    Ok(created(&repository, &digest, finished.revision))
+}
+
+/// `PATCH`, `PUT`, `GET`, `HEAD` and `DELETE` of `/v2/<name>/blobs/uploads/<id>`, for a session on any node.
+///
+/// # Errors
+/// See [`refuse`]; 404 if the session's node cannot be reached.
+pub(crate) async fn session(
+    uploads: &Uploads,
+    request: &HttpRequest,
+    repository: RepositoryName,
+    id: &str,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let id = id.parse().map_err(|_| unknown())?;
+    match upload_id::owner(&id) {
+        None => Err(unknown()),
+        Some(owner) if owner == uploads.blobs().node_id() => here(uploads, request, &repository, id, payload).await,
+        Some(owner) => match forward::forward(uploads, request, &repository, id, owner, payload).await? {
+            Forwarded::Answered(answer) => Ok(answer),
+            _ if request.method() != Method::PUT => Err(unknown()),
+            Forwarded::Away => repeated(uploads, request, &repository, unknown()).await,
+            Forwarded::BrokenOff => {
+                let message = "lost the connection to the upload's node, which may still finish the upload; try again";
+                repeated(uploads, request, &repository, HttpError::unavailable(message)).await
+            }
+        },
+    }
+}
+
+/// A request that another node forwarded. It is never forwarded again.
+pub(crate) async fn forwarded(
+    uploads: Uploads,
+    request: HttpRequest,
+    path: web::Path<(String, Uuid)>,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let (repository, id) = path.into_inner();
+    here(&uploads, &request, &repository.parse()?, id, payload).await
+}
+
+async fn here(
+    uploads: &Uploads,
+    request: &HttpRequest,
+    repository: &RepositoryName,
+    id: Uuid,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let session = match uploads.find_session(repository, id) {
+        Ok(session) => session,
+        Err(_) if request.method() == Method::PUT => {
+            return repeated(uploads, request, repository, unknown()).await;
+        }
+        Err(error) => return Err(refuse(error, None)),
+    };
+    match *request.method() {
+        Method::GET | Method::HEAD => Ok(progress(StatusCode::NO_CONTENT, &session)),
+        Method::PATCH => patch(request, &session, payload).await,
+        Method::PUT => put(request, &session, payload).await,
+        Method::DELETE => {
+            session.cancel();
+            Ok(HttpResponse::NoContent().finish())
+        }
+        _ => Err(HttpError::method_not_allowed("GET, HEAD, PATCH, PUT, DELETE")),
+    }
+}
+
+async fn patch(
+    request: &HttpRequest,
+    session: &std::sync::Arc<Session>,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let appended = async { appended(request, session, None, payload).await?.commit().await };
+    appended.await.map_err(|error| refuse(error, Some(session)))?;
+    Ok(progress(StatusCode::ACCEPTED, session))
+}
+
+async fn put(
+    request: &HttpRequest,
+    session: &std::sync::Arc<Session>,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let digest = closing_digest(request)?;
+    let finished = async { appended(request, session, Some(digest), payload).await?.finish(digest).await };
+    match finished.await {
+        Ok(finished) => Ok(created(session.repository(), &digest, finished.revision)),
+        // Usually a retry by a client that did not wait for its response. The first request is still in progress, or
+        // has just ended the session.
+        Err(UploadError::Busy) => {
+            Err(HttpError::unavailable("another request for this upload is in progress; try again"))
+        }
+        Err(UploadError::Unknown) => repeated(session.uploads(), request, session.repository(), unknown()).await,
+        Err(error) => Err(refuse(error, Some(session))),
+    }
+}
+
+/// Appends the request's body to the session, if it begins at the session's offset and can fit. A closing request has a
+/// digest.
+async fn appended(
+    request: &HttpRequest,
+    session: &std::sync::Arc<Session>,
+    digest: Option<Digest>,
+    payload: web::Payload,
+) -> Result<Turn, UploadError> {
+    let mut turn = session.turn().await?;
+    // A repeated closing request sends bytes that are already durable here.
+    if turn.is_sealed() {
+        return Ok(turn);
+    }
+    let length = chunk_length(request, turn.offset())?;
+    turn.check_room(length.or_else(|| content_length(request)).unwrap_or(0), digest).await?;
+    turn.append(payload.into_inner(), length).await?;
+    Ok(turn)
+}
+
+fn content_length(request: &HttpRequest) -> Option<u64> {
+    header(request, CONTENT_LENGTH)?.parse().ok()
+}
+
+/// The length that the body must have, if there is a `Content-Range`.
+fn chunk_length(request: &HttpRequest, offset: u64) -> Result<Option<u64>, UploadError> {
+    if !request.headers().contains_key(CONTENT_RANGE) {
+        return Ok(None);
+    }
+    let range = header(request, CONTENT_RANGE).and_then(ChunkRange::parse);
+    let range = range.filter(|range| range.first() == offset).ok_or(UploadError::OutOfOrder { offset })?;
+    match content_length(request) {
+        // Checked before the body is read.
+        Some(length) if length != range.length() => Err(UploadError::WrongLength),
+        _ => Ok(Some(range.length())),
+    }
+}
+
+/// A closing request without a session may be a retry after the first response was lost. It succeeds if the repository
+/// holds the digest, whoever pushed it, and any node can check that. Otherwise, the result is `otherwise`.
+async fn repeated(
+    uploads: &Uploads,
+    request: &HttpRequest,
+    repository: &RepositoryName,
+    otherwise: HttpError,
+) -> Result<HttpResponse, HttpError> {
+    let digest = closing_digest(request)?;
+    uploads.blobs().consensus().read_barrier().await?;
+    let revision = uploads.finished_at(repository, &digest)?.ok_or(otherwise)?;
+    Ok(created(repository, &digest, revision))
+}
+
+/// The `digest` parameter. Two of them are always refused: they contradict each other, or the client made a mistake.
+fn digest(request: &HttpRequest) -> Result<Option<Digest>, HttpError> {
+    match query_all(request, "digest").as_slice() {
+        [] => Ok(None),
+        [digest] => Ok(Some(digest.parse()?)),
+        _ => Err(HttpError::bad_request(Code::DigestInvalid, "more than one digest parameter")),
+    }
+}
+
+fn closing_digest(request: &HttpRequest) -> Result<Digest, HttpError> {
+    digest(request)?.ok_or_else(|| HttpError::bad_request(Code::DigestInvalid, "the digest parameter is missing"))
+}
+
+fn announced_algorithm(request: &HttpRequest) -> Result<Option<Algorithm>, HttpError> {
+    let Some(name) = query(request, "digest-algorithm") else { return Ok(None) };
+    let algorithm = Algorithm::ALL.into_iter().find(|algorithm| algorithm.name() == name);
+    let unsupported = || HttpError::bad_request(Code::DigestInvalid, "the digest algorithm is not supported");
+    algorithm.map(Some).ok_or_else(unsupported)
+}
+
+/// The state of the session. All responses except errors report it in the same headers.
+fn progress(status: StatusCode, session: &Session) -> HttpResponse {
+    let mut answer = HttpResponseBuilder::new(status);
+    for header in session_headers(session) {
+        answer.insert_header(header);
+    }
+    answer.finish()
+}
+
+fn session_headers(session: &Session) -> [(HeaderName, HeaderValue); 3] {
+    // Always a path, so that no proxy, port or scheme in it can be wrong.
+    let location = format!("/v2/{}/blobs/uploads/{}", session.repository(), session.id());
+    [
+        (LOCATION, checked(location)),
+        (RANGE, checked(inclusive(session.offset()))),
+        (DOCKER_UPLOAD_UUID, checked(session.id())),
+    ]
+}
+
+/// `0-<last>`. This form cannot express «nothing», so all registries send `0-0` in that case.
+fn inclusive(offset: u64) -> String {
+    format!("0-{}", offset.saturating_sub(1))
+}
+
+fn created(repository: &RepositoryName, digest: &Digest, revision: u64) -> HttpResponse {
+    HttpResponse::Created()
+        .insert_header((LOCATION, checked(format!("/v2/{repository}/blobs/{digest}"))))
+        .insert_header((DOCKER_CONTENT_DIGEST, checked(digest)))
+        .insert_header((FLOTILLA_REVISION, decimal(revision)))
+        .finish()
+}
+
+fn unknown() -> HttpError {
+    HttpError::not_found(
+        Code::BlobUploadUnknown,
+        "no such upload session in this repository: it may have expired or been ended to make room; start the upload again",
+    )
+}
+
+/// The response for an error. After a chunk at the wrong offset, it contains the state of the session.
+fn refuse(error: UploadError, session: Option<&std::sync::Arc<Session>>) -> HttpError {
+    let message = error.to_string();
+    match error {
+        UploadError::Unknown => unknown(),
+        UploadError::Busy | UploadError::OutOfOrder { .. } => {
+            let error = HttpError::new(StatusCode::RANGE_NOT_SATISFIABLE, Code::BlobUploadInvalid, message);
+            let headers = session.into_iter().flat_map(|session| session_headers(session));
+            headers.fold(error, |error, (name, value)| error.header(name, value))
+        }
+        UploadError::WrongLength => HttpError::bad_request(Code::SizeInvalid, message),
+        UploadError::TooLarge { .. } => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, Code::SizeInvalid, message),
+        UploadError::Body(BodyError::Stalled) => HttpError::stalled(),
+        UploadError::Body(BodyError::Broken) => HttpError::cut_short(),
+        UploadError::DigestMismatch { .. } => HttpError::bad_request(Code::DigestInvalid, message),
+        UploadError::TooMany => HttpError::busy(message),
+        UploadError::NoQuorum | UploadError::OutcomeUnknown | UploadError::NoRoom { .. } => {
+            HttpError::unavailable(message)
+        }
+        UploadError::Refused(refusal) => refusal.into(),
+        UploadError::Storage(error) => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::test::TestRequest;
+
+    use super::*;
+
+    fn request(uri: &str) -> HttpRequest {
+        TestRequest::with_uri(uri).to_http_request()
+    }
+
+    #[test]
+    fn the_range_counts_inclusively() {
+        assert_eq!(inclusive(0), "0-0");
+        assert_eq!(inclusive(10), "0-9");
+    }
+
+    #[test]
+    fn one_digest_in_any_encoding_and_only_one() {
+        let hex = "0".repeat(64);
+        let plain = request(&format!("/u?digest=sha256:{hex}"));
+        let encoded = request(&format!("/u?_state=x&digest=sha256%3A{hex}"));
+        assert_eq!(closing_digest(&plain).unwrap(), closing_digest(&encoded).unwrap());
+        assert!(closing_digest(&request(&format!("/u?digest=sha256:{hex}&digest=sha256:{hex}"))).is_err());
+        assert!(closing_digest(&request(&format!("/u?digest=sha256:{hex}?digest=sha256:{hex}"))).is_err());
+        assert!(closing_digest(&request("/u")).is_err());
+    }
+
+    #[test]
+    fn algorithms_are_announced_by_name() {
+        assert_eq!(announced_algorithm(&request("/u")).unwrap(), None);
+        assert_eq!(announced_algorithm(&request("/u?digest-algorithm=sha512")).unwrap(), Some(Algorithm::Sha512));
+        assert!(announced_algorithm(&request("/u?digest-algorithm=md5")).is_err());
+    }
+
+    #[test]
+    fn a_chunk_must_begin_at_the_offset_and_have_its_length() {
+        let chunk = |range: &str, length: u64| {
+            let request = TestRequest::default().insert_header((CONTENT_RANGE, range));
+            request.insert_header((CONTENT_LENGTH, length.to_string())).to_http_request()
+        };
+        assert!(matches!(chunk_length(&chunk("10-19", 10), 10), Ok(Some(10))));
+        assert!(matches!(chunk_length(&chunk("0-9", 10), 10), Err(UploadError::OutOfOrder { offset: 10 })));
+        assert!(matches!(chunk_length(&chunk("", 10), 0), Err(UploadError::OutOfOrder { offset: 0 })));
+        assert!(matches!(chunk_length(&chunk("0-10", 10), 0), Err(UploadError::WrongLength)));
+        assert!(matches!(chunk_length(&request("/u"), 7), Ok(None)));
+    }
+}

@@ -1,0 +1,188 @@
+//! When this site last heard from the sites that it follows, and from those that follow it (docs/adr/0030).
+//!
+//! This is only in the memory of the nodes, which ask each other, so that idle sites write nothing to their logs. Nodes exchange
+//! ages and not times, so no clock can make a silent site look alive.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flotilla_raft::second_site::FollowerIdentity;
+use flotilla_raft::{Consensus, DocumentName};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::peers::client::PeerClient;
+
+/// After this long without a contact, a site counts as silent. A follower asks every five seconds.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(20);
+
+/// The most followers that a site knows.
+pub(crate) const FOLLOWERS_MAX: usize = 1000;
+
+/// How long a node waits for the others.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long a contact is remembered. Followers that have reported are listed for longer.
+const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The last answer of the site that a `follow` document names.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SourceContact {
+    /// The revision at which the document got the role in which it asked.
+    pub(crate) role_since: u64,
+    /// A revision of the source that the tags here equal, and that was not worth a log entry.
+    pub(crate) reached: Option<u64>,
+    /// By how much the clock of the source is ahead, in milliseconds.
+    pub(crate) clock_ahead_ms: i64,
+    /// The documents of the source that this release can only read in part, or not at all.
+    pub(crate) unreadable: Vec<DocumentName>,
+    /// Whether each site copies the accounts of the other, so that neither can change them.
+    pub(crate) is_account_circle: bool,
+}
+
+/// The last request of a follower.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct FollowerContact {
+    pub(crate) follower: FollowerIdentity,
+    /// The revision of this site that its tags equal.
+    pub(crate) revision: Option<u64>,
+    /// How far it is behind, by its own account.
+    pub(crate) lag_seconds: u64,
+    /// It has the blocks up to this revision.
+    pub(crate) blocks_revision: u64,
+    /// It has answered the request for a report of this revision.
+    pub(crate) reported: u64,
+    /// Whether it asks by the rules of release 0.14, and so sends no reports.
+    pub(crate) is_older: bool,
+}
+
+/// A contact, and how long ago it was.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Aged<T> {
+    pub(crate) contact: T,
+    pub(crate) age: Duration,
+}
+
+/// All contacts that a node knows, as it sends them to the others.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct KnownContacts {
+    sources: BTreeMap<DocumentName, Aged<SourceContact>>,
+    followers: BTreeMap<String, Aged<FollowerContact>>,
+}
+
+/// The newest contact for each key, with the moment at which its age was measured.
+struct Newest<K, T>(BTreeMap<K, (Instant, Aged<T>)>);
+
+impl<K: Ord + Clone, T: Clone> Newest<K, T> {
+    fn add(&mut self, key: K, heard: Aged<T>) {
+        if self.get(&key).is_some_and(|known| known.age < heard.age) {
+            return;
+        }
+        self.0.insert(key, (Instant::now(), heard));
+        if self.0.len() > FOLLOWERS_MAX {
+            let oldest = self.0.iter().max_by_key(|(_, (at, heard))| heard.age + at.elapsed());
+            if let Some(key) = oldest.map(|(key, _)| key.clone()) {
+                self.0.remove(&key);
+            }
+        }
+    }
+
+    fn get(&self, key: &K) -> Option<Aged<T>> {
+        let (at, heard) = self.0.get(key)?;
+        let age = heard.age + at.elapsed();
+        if age < KEPT_FOR { Some(Aged { contact: heard.contact.clone(), age }) } else { None }
+    }
+
+    fn all(&self) -> BTreeMap<K, Aged<T>> {
+        self.0.keys().filter_map(|key| Some((key.clone(), self.get(key)?))).collect()
+    }
+}
+
+/// What this node knows. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Contacts {
+    consensus: Consensus,
+    peers: PeerClient,
+    sources: Arc<Mutex<Newest<DocumentName, SourceContact>>>,
+    followers: Arc<Mutex<Newest<String, FollowerContact>>>,
+}
+
+impl Contacts {
+    /// Knows of no contact yet.
+    pub(crate) fn new(consensus: Consensus, peers: PeerClient) -> Self {
+        let sources = Arc::new(Mutex::new(Newest(BTreeMap::new())));
+        let followers = Arc::new(Mutex::new(Newest(BTreeMap::new())));
+        Self { consensus, peers, sources, followers }
+    }
+
+    /// Notes that the other site of a document has just answered.
+    pub(crate) fn hear_source(&self, document: DocumentName, contact: SourceContact) {
+        self.sources.lock().add(document, Aged { contact, age: Duration::ZERO });
+    }
+
+    /// Notes that a follower has just asked.
+    pub(crate) fn hear_follower(&self, key: String, contact: FollowerContact) {
+        self.followers.lock().add(key, Aged { contact, age: Duration::ZERO });
+    }
+
+    /// The last answer to a document.
+    pub(crate) fn source(&self, document: &DocumentName) -> Option<Aged<SourceContact>> {
+        self.sources.lock().get(document)
+    }
+
+    /// The last request of the follower with this key.
+    pub(crate) fn follower(&self, key: &String) -> Option<Aged<FollowerContact>> {
+        self.followers.lock().get(key)
+    }
+
+    /// The last request of each follower, by its key.
+    pub(crate) fn followers(&self) -> BTreeMap<String, Aged<FollowerContact>> {
+        self.followers.lock().all()
+    }
+
+    /// Everything, for another node.
+    pub(crate) fn known(&self) -> KnownContacts {
+        KnownContacts { sources: self.sources.lock().all(), followers: self.followers() }
+    }
+
+    /// Adds what the other nodes know, as far as they answer.
+    pub(crate) async fn refresh(&self) {
+        let members = self.consensus.members();
+        let others = members.iter().filter(|it| it.id != self.consensus.node_id() && self.consensus.reachable(it.id));
+        let asked = others.map(|member| async move {
+            let began = Instant::now();
+            let known: KnownContacts = self.peers.contacts(member, ANSWER_WITHIN).await.ok()?;
+            Some((began, known))
+        });
+        for (began, known) in futures::future::join_all(asked).await.into_iter().flatten() {
+            // With the time on the way, a contact that has gone around never replaces a newer one.
+            for (document, heard) in known.sources {
+                self.sources.lock().add(document, Aged { age: heard.age + began.elapsed(), ..heard });
+            }
+            for (key, heard) in known.followers {
+                self.followers.lock().add(key, Aged { age: heard.age + began.elapsed(), ..heard });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_youngest_contact_stays_and_the_oldest_makes_room() {
+        let aged = |contact: &'static str, seconds| Aged { contact, age: Duration::from_secs(seconds) };
+        let mut newest = Newest(BTreeMap::new());
+        for heard in [aged("old", 900), aged("new", 300), aged("older", 600)] {
+            newest.add(0, heard);
+        }
+        assert_eq!(newest.get(&0).unwrap().contact, "new");
+        for key in 1..=FOLLOWERS_MAX {
+            newest.add(key, aged("other", 0));
+        }
+        assert!(newest.get(&0).is_none() && newest.all().len() == FOLLOWERS_MAX);
+    }
+}

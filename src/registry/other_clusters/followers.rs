@@ -1,0 +1,426 @@
+//! The sites that follow this one. They report what runs and what is pulled there, and retention spares that (docs/adr/0030).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flotilla_raft::second_site::{FollowerIdentity, FollowerRecord, FollowersAction};
+use flotilla_raft::{Command, Consensus, Pulled, Registry, ReportedImage, RepositoryName, Tag, WholeState as _, level};
+use flotilla_storage::planted::Bug;
+use flotilla_storage::{Algorithm, Digest, StorageError};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use super::protocol::{ENTRIES_MAX, at_most};
+use super::{LOOK_EVERY, differences};
+use crate::documents::access::{ADMINS, Permission, subjects};
+use crate::documents::in_force::InForce;
+use crate::http::error::{HttpError, blocking_http};
+use crate::process::blocking::blocking;
+use crate::registry::other_clusters::contacts::{Aged, Contacts, FOLLOWERS_MAX, FollowerContact, SILENT_AFTER};
+use crate::values::timestamp::rfc3339;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// How long a report counts, and how often one without changes is written again, in milliseconds.
+const COUNTS_FOR_MS: u64 = 30 * DAY_MS;
+const RENEWED_EVERY_MS: u64 = DAY_MS;
+
+/// A reported pull is only recorded if the known one is this much older, in milliseconds.
+const PULL_ACCURACY_MS: u64 = 60 * 60 * 1000;
+
+/// The most followers with one account, so that one account cannot leave the others without room.
+const OF_ONE_ACCOUNT_MAX: usize = FOLLOWERS_MAX / 4;
+
+/// The most images, or pulls, in one log entry.
+const ONE_ENTRY: usize = 200;
+
+/// What is in use at a follower.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FollowerReport {
+    /// Whether `images` is known. If not, the last list stays.
+    pub(crate) has_images: bool,
+    /// Up to 50,000 images that run or can start there, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+    #[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")]
+    pub(crate) images: Vec<String>,
+    /// Up to 50,000 manifests that were pulled there.
+    #[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")]
+    pub(crate) pulls: Vec<FollowerPull>,
+}
+
+/// The last pull of a manifest at a follower.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FollowerPull {
+    #[schema(value_type = String)]
+    pub(crate) repository: RepositoryName,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+    /// How long ago it was, in milliseconds.
+    pub(crate) age_ms: u64,
+}
+
+/// A site that follows this one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FollowerStatus {
+    /// The id of its cluster.
+    pub(crate) cluster: String,
+    /// The account that it logs in with; empty without logins.
+    pub(crate) account: String,
+    pub(crate) repositories: Vec<String>,
+    /// The revision of this site that its tags equal; null if there is none, or if it is not known.
+    pub(crate) revision: Option<u64>,
+    /// For how long changes may have been missing there.
+    pub(crate) lag_seconds: u64,
+    /// When it last asked, in RFC 3339 format. After a restart of all nodes, this may be a day early.
+    pub(crate) last_contact: String,
+    /// Whether it has not asked for 20 seconds.
+    pub(crate) silent: bool,
+    /// Whether the rules of release 0.14 apply, because its upgrade is not complete. It then reports nothing.
+    pub(crate) upgrade_pending: bool,
+}
+
+impl FollowerStatus {
+    /// Its cluster and its account, for people.
+    pub(crate) fn name(&self) -> String {
+        if self.account.is_empty() { self.cluster.clone() } else { format!("{} ({})", self.cluster, self.account) }
+    }
+}
+
+/// An image that a follower uses.
+pub(crate) enum UsedAtFollower {
+    Tag(RepositoryName, Tag),
+    Digest(RepositoryName, Digest),
+}
+
+impl UsedAtFollower {
+    fn parse(name: &str) -> Option<Self> {
+        if let Some((repository, digest)) = name.split_once('@') {
+            return Some(Self::Digest(repository.parse().ok()?, digest.parse().ok()?));
+        }
+        let (repository, tag) = name.split_once(':')?;
+        Some(Self::Tag(repository.parse().ok()?, tag.parse().ok()?))
+    }
+
+    fn repository(&self) -> &RepositoryName {
+        let (Self::Tag(repository, _) | Self::Digest(repository, _)) = self;
+        repository
+    }
+}
+
+/// A follower that has asked lately, or has a report that still counts.
+struct KnownFollower {
+    follower: FollowerIdentity,
+    contact: Option<Aged<FollowerContact>>,
+    /// When its report was last written, in milliseconds since the Unix epoch.
+    reported_ms: u64,
+}
+
+impl KnownFollower {
+    /// Its last request, unless it is silent.
+    fn active(&self) -> Option<&FollowerContact> {
+        self.contact.as_ref().filter(|heard| heard.age < SILENT_AFTER).map(|heard| &heard.contact)
+    }
+
+    fn status(&self, now_ms: u64) -> FollowerStatus {
+        let contact = self.contact.as_ref().map(|heard| &heard.contact);
+        let age_ms = match &self.contact {
+            Some(heard) => heard.age.as_millis() as u64,
+            None => now_ms.saturating_sub(self.reported_ms),
+        };
+        let silent = self.active().is_none();
+        let own_lag = contact.map_or(0, |contact| contact.lag_seconds);
+        FollowerStatus {
+            cluster: self.follower.cluster.to_string(),
+            account: self.follower.account.clone(),
+            repositories: self.follower.scope.0.clone(),
+            revision: contact.and_then(|contact| contact.revision),
+            lag_seconds: if silent { own_lag.saturating_add(age_ms / 1000) } else { own_lag },
+            last_contact: rfc3339(now_ms.saturating_sub(age_ms)),
+            silent,
+            upgrade_pending: contact.is_some_and(|contact| contact.is_older),
+        }
+    }
+}
+
+/// The followers of this site, on one node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Followers {
+    consensus: Consensus,
+    documents: InForce,
+    contacts: Contacts,
+    /// Whether clients need not log in.
+    is_open: bool,
+}
+
+impl Followers {
+    /// Without logins, the registry `is_open`.
+    pub(crate) fn new(consensus: Consensus, documents: InForce, contacts: Contacts, is_open: bool) -> Self {
+        Self { consensus, documents, contacts, is_open }
+    }
+
+    /// The key of a follower. It includes the account, so that no other account can replace its report.
+    pub(crate) fn key(follower: &FollowerIdentity) -> String {
+        let text = format!("{} {} {}", follower.account, follower.cluster, follower.scope.0.join(","));
+        format!("{:.32}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex())
+    }
+
+    /// The images that are in use at all followers, except at the site `besides`. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn images(&self, besides: Option<Uuid>) -> Result<Vec<UsedAtFollower>, StorageError> {
+        let registry = self.consensus.registry();
+        let mut found = Vec::new();
+        for (key, record) in registry.followers()? {
+            if Some(record.follower.cluster) == besides || !self.counts(&record)? {
+                continue;
+            }
+            let may_follow = self.permission_of(&record.follower)?;
+            let images = registry.follower_images(&key)?;
+            let images = images.iter().filter_map(|entry| UsedAtFollower::parse(&entry.image));
+            found.extend(images.filter(|image| may_follow(Some(image.repository()))));
+        }
+        if Bug::IgnoreFollowerReports.is_planted() {
+            found.clear();
+        }
+        Ok(found)
+    }
+
+    /// Whether a report is recent enough, and its account may still follow anything. Blocks.
+    fn counts(&self, record: &FollowerRecord) -> Result<bool, StorageError> {
+        let is_recent = self.consensus.now_ms() < record.time_ms.saturating_add(COUNTS_FOR_MS);
+        Ok(is_recent && self.permission_of(&record.follower)?(None))
+    }
+
+    /// Says whether the account of a follower may follow a repository now, or any at all. Blocks.
+    fn permission_of(
+        &self,
+        follower: &FollowerIdentity,
+    ) -> Result<impl Fn(Option<&RepositoryName>) -> bool + use<>, StorageError> {
+        let registry = self.consensus.registry();
+        // Other clients have no document, so their groups are those of their last login.
+        let groups = match follower.account.split_once(':') {
+            Some(("robot", name)) => {
+                let robot = self.documents.robots(registry)?.into_iter().find(|robot| robot.content.name == name);
+                robot.map(|robot| robot.content.groups.clone())
+            }
+            Some(("user", name)) if !name.contains('/') => {
+                let user = self.documents.users(registry)?.into_iter().find(|user| user.content.name == name);
+                user.map(|user| user.content.groups.clone())
+            }
+            _ => Some(follower.groups.clone()),
+        };
+        let may_all = self.is_open || groups.iter().flatten().any(|group| group == ADMINS);
+        let subjects = groups.map(|groups| subjects(&follower.account, &groups)).unwrap_or_default();
+        let rules = self.documents.access(registry)?;
+        Ok(move |repository: Option<&RepositoryName>| {
+            may_all || rules.allowing(&subjects, Permission::Follow, repository).is_some()
+        })
+    }
+
+    /// All followers as far as this node knows. Blocks.
+    fn known(&self) -> Result<Vec<KnownFollower>, StorageError> {
+        let registry = self.consensus.registry();
+        let mut known = BTreeMap::new();
+        for (key, record) in registry.followers()? {
+            if self.counts(&record)? {
+                known.insert(
+                    key,
+                    KnownFollower { follower: record.follower, contact: None, reported_ms: record.time_ms },
+                );
+            }
+        }
+        for (key, heard) in self.contacts.followers() {
+            let follower = heard.contact.follower.clone();
+            if known.contains_key(&key) || self.permission_of(&follower)?(None) {
+                known.insert(key, KnownFollower { follower, contact: Some(heard), reported_ms: 0 });
+            }
+        }
+        let mut known = Vec::from_iter(known.into_values());
+        let records = registry.follows()?;
+        let own = registry.cluster_id()?;
+        let active = Vec::from_iter(known.iter().filter(|it| it.active().is_some()).map(|it| it.follower.clone()));
+        // The roles have been swapped, or the follower has changed its repositories or its account.
+        known.retain(|it| {
+            let FollowerIdentity { cluster, scope, .. } = &it.follower;
+            let is_source = records
+                .iter()
+                .any(|record| record.role.copies() && record.source == Some(*cluster) && record.scope.overlaps(scope));
+            let is_replaced = it.active().is_none()
+                && active.iter().any(|other| other.cluster == *cluster && other.scope.overlaps(scope));
+            !is_source && !is_replaced && Some(*cluster) != own
+        });
+        Ok(known)
+    }
+
+    /// As [`Followers::known`], after asking the other nodes.
+    async fn current(&self) -> Result<Vec<KnownFollower>, StorageError> {
+        self.contacts.refresh().await;
+        let this = self.clone();
+        blocking(move || this.known()).await?
+    }
+
+    /// What operators are told about each follower.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn statuses(&self) -> Result<Vec<FollowerStatus>, StorageError> {
+        Ok(self.current().await?.iter().map(|known| known.status(self.consensus.now_ms())).collect())
+    }
+
+    /// Waits until each follower that is not silent has the blocks of a revision. Returns those that have not confirmed them.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn await_blocks(
+        &self,
+        revision: u64,
+        patience: Duration,
+    ) -> Result<Vec<FollowerStatus>, StorageError> {
+        let has_them = |contact: &FollowerContact| contact.blocks_revision >= revision;
+        let left = self.await_all(patience, has_them).await?;
+        Ok(left.iter().map(|known| known.status(self.consensus.now_ms())).collect())
+    }
+
+    /// Asks the followers for a new report, and waits for those that are not silent. Returns `false` if none was asked.
+    ///
+    /// # Errors
+    /// There is no quorum, or the data is damaged.
+    pub(crate) async fn renew_reports(&self, patience: Duration) -> anyhow::Result<bool> {
+        let known = self.current().await?;
+        let can_report = known.iter().filter_map(KnownFollower::active).any(|contact| !contact.is_older);
+        if !can_report || self.consensus.level() < level::SITES {
+            return Ok(false);
+        }
+        let asked = self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Ask)).await?.revision;
+        self.await_all(patience, |contact| contact.is_older || contact.reported >= asked).await?;
+        Ok(true)
+    }
+
+    /// Waits until all followers are done or silent. Returns those that are not done.
+    async fn await_all(
+        &self,
+        patience: Duration,
+        is_done: impl Fn(&FollowerContact) -> bool,
+    ) -> Result<Vec<KnownFollower>, StorageError> {
+        let deadline = Instant::now() + patience;
+        loop {
+            let mut left = self.current().await?;
+            left.retain(|known| !known.contact.as_ref().is_some_and(|heard| is_done(&heard.contact)));
+            if left.iter().all(|known| known.active().is_none()) || Instant::now() >= deadline {
+                return Ok(left);
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Stores a report. The caller has checked that the account may follow these repositories; others are left out.
+    ///
+    /// # Errors
+    /// 409 if there are too many followers or another report interferes, 503 without a quorum.
+    pub(crate) async fn receive(&self, follower: FollowerIdentity, report: FollowerReport) -> Result<(), HttpError> {
+        let this = self.clone();
+        let sender = follower.clone();
+        let ReportPlan { forgotten, mut base, is_due, mut added, mut removed, pulls } =
+            blocking_http(move || this.plan(&sender, report)).await?;
+        for key in forgotten {
+            self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Forget(key))).await?;
+        }
+        for some in pulls.chunks(ONE_ENTRY) {
+            self.consensus.propose(Uuid::new_v4(), Command::RecordPulls(some.to_vec())).await?;
+        }
+        let mut is_written = !is_due;
+        // Additions come first, so that an interruption leaves too much protected rather than too little.
+        while !is_written || !added.is_empty() || !removed.is_empty() {
+            let added = added.split_off(added.len().saturating_sub(ONE_ENTRY));
+            let removed = removed.split_off(removed.len().saturating_sub(ONE_ENTRY - added.len()));
+            let action =
+                FollowersAction::Report { key: Self::key(&follower), follower: follower.clone(), base, added, removed };
+            let answer = self.consensus.propose(Uuid::new_v4(), command(action)).await?;
+            answer.result?;
+            base = answer.revision;
+            is_written = true;
+        }
+        Ok(())
+    }
+
+    /// Compares a report with the state. Blocks.
+    fn plan(&self, follower: &FollowerIdentity, report: FollowerReport) -> Result<ReportPlan, HttpError> {
+        let registry = self.consensus.registry();
+        let now_ms = self.consensus.now_ms();
+        let key = Self::key(follower);
+        let mut plan = ReportPlan { is_due: true, ..ReportPlan::default() };
+        let mut others = Vec::new();
+        for (other_key, record) in registry.followers()? {
+            if other_key == key {
+                plan.base = record.revision;
+                plan.is_due = record.follower != *follower || now_ms.abs_diff(record.time_ms) >= RENEWED_EVERY_MS;
+            } else if now_ms >= record.time_ms.saturating_add(COUNTS_FOR_MS) {
+                plan.forgotten.push(other_key);
+            } else {
+                others.push(record.follower.account);
+            }
+        }
+        let of_account = others.iter().filter(|account| **account == follower.account).count();
+        if plan.base == 0 && (others.len() >= FOLLOWERS_MAX || of_account >= OF_ONE_ACCOUNT_MAX) {
+            return Err(HttpError::conflict(format!(
+                "a site takes reports from {FOLLOWERS_MAX} followers, and from {OF_ONE_ACCOUNT_MAX} with one account: give this \
+                 one an account of its own, or let it follow another follower"
+            )));
+        }
+        if report.has_images {
+            let images = existing(registry, follower, report.images)?;
+            (plan.added, plan.removed) = differences(registry.follower_images(&key)?, images);
+        }
+        for FollowerPull { repository, digest, age_ms } in report.pulls {
+            let time_ms = now_ms.saturating_sub(age_ms);
+            if follower.scope.covers(repository.as_str())
+                && time_ms >= registry.pulled_ms(&repository, &digest)?.unwrap_or(0) + PULL_ACCURACY_MS
+                && registry.manifest(&repository, &digest)?.is_some()
+            {
+                plan.pulls.push(Pulled { repository, digest, time_ms });
+            }
+        }
+        Ok(plan)
+    }
+}
+
+/// What a report changes.
+#[derive(Default)]
+struct ReportPlan {
+    /// The keys of other reports that have expired.
+    forgotten: Vec<String>,
+    /// The revision of the stored report; 0 if there is none.
+    base: u64,
+    /// Whether it has to be written even without changes.
+    is_due: bool,
+    added: Vec<ReportedImage>,
+    removed: Vec<ReportedImage>,
+    pulls: Vec<Pulled>,
+}
+
+/// Those of the reported images that the follower follows, and that exist here. Blocks.
+fn existing(
+    registry: &Registry,
+    follower: &FollowerIdentity,
+    names: Vec<String>,
+) -> Result<Vec<ReportedImage>, StorageError> {
+    let mut found = Vec::new();
+    for image in BTreeSet::from_iter(names) {
+        let exists = match UsedAtFollower::parse(&image) {
+            Some(used) if !follower.scope.covers(used.repository().as_str()) => false,
+            Some(UsedAtFollower::Tag(repository, tag)) => registry.tag(&repository, &tag)?.is_some(),
+            Some(UsedAtFollower::Digest(repository, digest)) => registry.manifest(&repository, &digest)?.is_some(),
+            None => false,
+        };
+        if exists {
+            found.push(ReportedImage { image, namespace: None, digest: None });
+        }
+    }
+    Ok(found)
+}
+
+fn command(action: FollowersAction) -> Command {
+    Command::ChangeFollowers(Box::new(action))
+}

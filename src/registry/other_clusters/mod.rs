@@ -1,0 +1,220 @@
+//! Other Kubernetes clusters, which report what they run (docs/adr/0026).
+//!
+//! Their images are in the state. When each last reported is only in the memory of the nodes, which ask each other, so a report
+//! without changes writes nothing. If all nodes forget it, retention waits for the next report.
+
+pub(crate) mod contacts;
+pub(crate) mod followers;
+pub(crate) mod protocol;
+mod receive;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_raft::{Consensus, DocumentName, ReportHead, ReportedImage, Tasks, WholeState as _};
+use flotilla_storage::StorageError;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use crate::documents::cluster::REPORT_EVERY;
+use crate::documents::in_force::InForce;
+use crate::peers::client::PeerClient;
+use crate::process::blocking::blocking;
+use crate::process::problems::{Problem, ProblemKind};
+use crate::values::timestamp::rfc3339;
+use protocol::ReportTicket;
+
+/// How often a node asks the others what they have heard, and how long it waits for them.
+const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
+
+/// How often somebody who waits for a report, or for the turn to send one, looks again.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// How many reports a cluster may miss before it is silent.
+const MISSED_MAX: u64 = 3;
+
+/// The ticket of each cluster's last report.
+pub(crate) type HeardReports = BTreeMap<DocumentName, ReportTicket>;
+
+/// What this node knows about the clusters. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Reporters {
+    consensus: Consensus,
+    peers: PeerClient,
+    documents: InForce,
+    heard: Arc<Mutex<HeardReports>>,
+    started_ms: u64,
+}
+
+/// A cluster that is expected to report.
+pub(crate) struct Reporter {
+    pub(crate) name: DocumentName,
+    pub(crate) head: ReportHead,
+    /// `None` if no running node has got a report from it.
+    pub(crate) last: Option<ReportTicket>,
+    pub(crate) is_silent: bool,
+    every_ms: u64,
+}
+
+/// The other Kubernetes clusters.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ReportingClusters {
+    pub(crate) clusters: Vec<ReportingCluster>,
+}
+
+/// Another Kubernetes cluster.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ReportingCluster {
+    pub(crate) name: String,
+    /// The number of images that run or can start there.
+    pub(crate) images: u64,
+    /// The time of its last known report, in RFC 3339 format; null if it has never reported.
+    pub(crate) reported_at: Option<String>,
+    /// Whether it has never reported, or has missed three reports. Retention is paused then.
+    pub(crate) silent: bool,
+}
+
+impl Reporter {
+    /// When it is last known to have reported, in milliseconds since the Unix epoch.
+    pub(crate) fn reported_ms(&self) -> Option<u64> {
+        self.last.map(|last| last.time_ms).or(self.head.facts.as_ref().map(|_| self.head.time_ms))
+    }
+
+    /// Since when it is silent, as a sentence; `None` if it is not.
+    pub(crate) fn silence(&self) -> Option<String> {
+        let since = self.reported_ms().map_or("yet".to_owned(), |time_ms| format!("since {}", rfc3339(time_ms)));
+        self.is_silent.then(|| format!("the cluster {} has not reported {since}", self.name.name()))
+    }
+
+    /// What operators are told about it.
+    pub(crate) fn status(&self) -> ReportingCluster {
+        let (name, reported_at) = (self.name.name().to_owned(), self.reported_ms().map(rfc3339));
+        ReportingCluster { name, images: self.head.images, reported_at, silent: self.is_silent }
+    }
+}
+
+impl Reporters {
+    /// Nothing runs until [`Reporters::start`].
+    pub(crate) fn new(consensus: Consensus, peers: PeerClient, documents: InForce) -> Self {
+        Self { started_ms: consensus.now_ms(), consensus, peers, documents, heard: Arc::default() }
+    }
+
+    /// Keeps this node informed about the reports that others get.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        tasks.every("reports of clusters", EXCHANGE_EVERY, self, |this| async move { this.current().await.map(drop) });
+    }
+
+    /// What this node has heard, for the others.
+    pub(crate) fn heard(&self) -> HeardReports {
+        self.heard.lock().clone()
+    }
+
+    fn hear(&self, name: DocumentName, ticket: ReportTicket) {
+        self.heard.lock().entry(name).and_modify(|known| *known = ticket.max(*known)).or_insert(ticket);
+    }
+
+    /// All expected clusters, as far as this node knows. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn known(&self) -> Result<Vec<Reporter>, StorageError> {
+        let (registry, heard) = (self.consensus.registry(), self.heard());
+        let documents = self.documents.clusters(registry)?;
+        let reporter = |(name, head): (DocumentName, ReportHead)| {
+            let document = documents.iter().find(|document| document.content.name == name.name());
+            let every_ms = document.map_or(REPORT_EVERY, |document| document.content.report_every).as_millis() as u64;
+            // An earlier cluster may have had the same name.
+            let last = heard.get(&name).copied().filter(|last| last.revision >= head.declared);
+            let since_ms = last.map_or(head.time_ms.max(self.started_ms), |last| last.time_ms);
+            let is_silent = head.facts.is_none() || since_ms + MISSED_MAX * every_ms < self.consensus.now_ms();
+            Reporter { name, head, last, is_silent, every_ms }
+        };
+        Ok(registry.report_heads()?.into_iter().map(reporter).collect())
+    }
+
+    /// As [`Reporters::known`], without blocking.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn all(&self) -> Result<Vec<Reporter>, StorageError> {
+        if self.consensus.registry().kind_revision("cluster")? == 0 {
+            return Ok(Vec::new());
+        }
+        let this = self.clone();
+        blocking(move || this.known()).await?
+    }
+
+    /// As [`Reporters::all`], after asking the other nodes.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn current(&self) -> Result<Vec<Reporter>, StorageError> {
+        let (revision, expected) = (self.consensus.applied_index(), self.all().await?);
+        if !expected.is_empty() {
+            let members = self.consensus.members();
+            let others =
+                members.iter().filter(|it| it.id != self.consensus.node_id() && self.consensus.reachable(it.id));
+            let answers =
+                futures::future::join_all(others.map(|it| self.peers.reports::<HeardReports>(it, EXCHANGE_EVERY)))
+                    .await;
+            answers.into_iter().flatten().flatten().for_each(|(name, ticket)| self.hear(name, ticket));
+        }
+        self.heard
+            .lock()
+            .retain(|name, ticket| ticket.revision > revision || expected.iter().any(|it| it.name == *name));
+        self.all().await
+    }
+
+    /// Waits until every cluster has been listed after a revision. Returns the names of those that have not, once one of them is
+    /// silent or the time is up.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn missing_since(&self, revision: u64, patience: Duration) -> Result<Vec<String>, StorageError> {
+        let deadline = Instant::now() + patience;
+        loop {
+            let mut missing = self.current().await?;
+            missing.retain(|it| it.last.is_none_or(|last| last.revision < revision));
+            if missing.is_empty() || missing.iter().any(|it| it.is_silent) || Instant::now() >= deadline {
+                return Ok(missing.iter().map(|it| it.name.name().to_owned()).collect());
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// The names of the silent clusters.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) async fn silent(&self) -> Result<Vec<String>, StorageError> {
+        Ok(self.current().await?.iter().filter(|it| it.is_silent).map(|it| it.name.name().to_owned()).collect())
+    }
+
+    /// A problem for each silent cluster. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
+        let problem = |reporter: &Reporter| {
+            let (name, message) = (&reporter.name, format!("{}, so retention is paused", reporter.silence()?));
+            let remedy =
+                format!("Read the log of its reporter. If the cluster is gone for good, run `flotilla delete {name}`");
+            Some(Problem::new(ProblemKind::ClusterSilent, name.name(), message, remedy))
+        };
+        Ok(self.known()?.iter().filter_map(problem).collect())
+    }
+}
+
+/// What was added and what was removed, sorted by row, so that each log entry rewrites few of them.
+fn differences(old: Vec<ReportedImage>, new: Vec<ReportedImage>) -> (Vec<ReportedImage>, Vec<ReportedImage>) {
+    let (old, new) = (BTreeSet::from_iter(old), BTreeSet::from_iter(new));
+    let only_in = |one: &BTreeSet<ReportedImage>, other| {
+        let mut entries = Vec::from_iter(one.difference(other).cloned());
+        entries.sort_by_cached_key(ReportedImage::bucket);
+        entries
+    };
+    (only_in(&new, &old), only_in(&old, &new))
+}

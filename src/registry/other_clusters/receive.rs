@@ -1,0 +1,108 @@
+//! Tells reporters when to report, and writes what has changed.
+
+use std::time::Duration;
+
+use flotilla_raft::{Command, DocumentName, Refusal, ReportChange, WholeState as _};
+use flotilla_storage::StorageError;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn};
+use super::{LOOK_EVERY, Reporter, Reporters, differences};
+use crate::http::error::{Code, HttpError};
+use crate::process::blocking::blocking;
+
+/// How long a reporter waits for its turn in one request. Many proxies give up after 30 seconds.
+const WAIT_MAX: Duration = Duration::from_secs(25);
+
+/// The most changes in one log entry.
+const ONE_ENTRY: usize = 500;
+
+impl Reporters {
+    async fn expected(&self, name: &DocumentName) -> Result<Reporter, HttpError> {
+        self.consensus.read_barrier().await?;
+        self.all().await?.into_iter().find(|reporter| reporter.name == *name).ok_or_else(|| {
+            let message = format!(
+                "this registry expects no such cluster: apply the document {{kind: cluster, name: {}}}",
+                name.name()
+            );
+            HttpError::not_found(Code::Unsupported, message)
+        })
+    }
+
+    /// Waits for a while until the next report after `last` is due, unless the node is `stopping`.
+    ///
+    /// # Errors
+    /// 404 if the cluster is not expected, 503 without a quorum.
+    pub(crate) async fn turn(
+        &self,
+        name: &DocumentName,
+        last: ReportTicket,
+        stopping: CancellationToken,
+    ) -> Result<ReportTurn, HttpError> {
+        let (registry, deadline) = (self.consensus.registry(), Instant::now() + WAIT_MAX);
+        let reporter = self.expected(name).await?;
+        let documents = registry.kind_revision("cluster")?;
+        loop {
+            let (revision, time_ms) = (self.consensus.applied_index(), self.consensus.now_ms());
+            // After a restore, the last revision may be in the future.
+            let is_current = (registry.reports_requested()?..=revision).contains(&last.revision);
+            let is_due = reporter.last.is_none() || !is_current || last.time_ms.abs_diff(time_ms) >= reporter.every_ms;
+            if is_due
+                || Instant::now() >= deadline
+                || stopping.is_cancelled()
+                || registry.kind_revision("cluster")? != documents
+            {
+                return Ok(ReportTurn { revision, time_ms, is_due });
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Replaces the stored report of a cluster.
+    ///
+    /// # Errors
+    /// As [`Reporters::turn`]; 400 if it exceeds a limit, 409 if it is outdated or comes from another cluster.
+    pub(crate) async fn receive(&self, name: &DocumentName, report: ClusterReport) -> Result<ReportReceipt, HttpError> {
+        let ticket = ReportTicket { revision: report.revision, time_ms: report.time_ms.min(self.consensus.now_ms()) };
+        let (facts, entries) =
+            report.into_parts().map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
+        let Reporter { head, last, .. } = self.expected(name).await?;
+        if head.facts.as_ref().is_some_and(|known| known.identity != facts.identity) {
+            return Err(HttpError::conflict(format!(
+                "another Kubernetes cluster has reported under this name: choose a new one, or, if this cluster replaces it, run \
+                 `flotilla delete {name}` and apply the document again"
+            )));
+        }
+        let outdated = || HttpError::conflict("this report is outdated: list the cluster again");
+        if !(head.revision.max(last.unwrap_or_default().revision)..=self.consensus.applied_index())
+            .contains(&ticket.revision)
+        {
+            return Err(outdated());
+        }
+        let (registry, cluster) = (self.consensus.registry().clone(), name.clone());
+        let compared =
+            blocking(move || Ok::<_, StorageError>(differences(registry.reported_images(&cluster)?, entries)));
+        let (mut added, mut removed) = compared.await??;
+        let receipt = ReportReceipt { added: added.len(), removed: removed.len() };
+        let (mut base, mut has_new_facts) = (head.revision, head.facts.as_ref() != Some(&facts));
+        // Additions come first, so that an interruption leaves too much protected rather than too little.
+        while has_new_facts || !added.is_empty() || !removed.is_empty() {
+            let added = added.split_off(added.len().saturating_sub(ONE_ENTRY));
+            let removed = removed.split_off(removed.len().saturating_sub(ONE_ENTRY - added.len()));
+            let change = ReportChange { cluster: name.clone(), base, facts: facts.clone(), added, removed };
+            let answer = self.consensus.propose(Uuid::new_v4(), Command::ChangeReport(Box::new(change))).await?;
+            answer.result.map_err(|refusal| {
+                if matches!(refusal, Refusal::DocumentChanged { .. }) { outdated() } else { refusal.into() }
+            })?;
+            (base, has_new_facts) = (answer.revision, false);
+        }
+        if base != head.revision {
+            // Eviction on any node relies on the images of a report as soon as it hears of it.
+            self.consensus.wait_applied_everywhere(base).await;
+        }
+        self.hear(name.clone(), ticket);
+        Ok(receipt)
+    }
+}

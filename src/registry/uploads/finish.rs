@@ -1,0 +1,160 @@
+//! Finishes an upload session: its bytes are made durable on enough nodes, and then linked through the log. Never the
+//! other way round (invariant I3).
+
+use bytes::Bytes;
+use flotilla_raft::{Answer, Body, Command, ProposeError, Refusal, WholeState as _, actor};
+use flotilla_storage::{Digest, SealError, StorageError};
+
+use super::session::{SessionContent, Turn, UploadError};
+use crate::blobs::{BlobError, Blobs, Redundancy, ReplicaSource, Replication};
+use crate::peers::client::Seal;
+use crate::process::request_id;
+
+/// A finished upload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Finished {
+    /// The revision of the link.
+    pub(crate) revision: u64,
+}
+
+impl Turn {
+    /// Ends the session. Its bytes become the blob `digest` of its repository. After an error, the session is as it was
+    /// before this request. But once the bytes are durable here, only a retry of this request can end the session.
+    ///
+    /// # Errors
+    /// See [`UploadError`].
+    pub(crate) async fn finish(self, digest: Digest) -> Result<Finished, UploadError> {
+        // A separate task, because all bytes have arrived: if the client disconnects now, its retry finds the blob.
+        tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), self.finish_now(digest))))
+            .await
+            .unwrap_or(Err(UploadError::OutcomeUnknown))
+    }
+
+    async fn finish_now(mut self, digest: Digest) -> Result<Finished, UploadError> {
+        let result = self.conclude(digest).await.inspect_err(|error| self.session.uploads().note_failure(error));
+        match &result {
+            Ok(_) => {
+                *self.content = SessionContent::Gone;
+                self.session.cancel();
+            }
+            // Otherwise, refused bytes would fill the disk.
+            Err(UploadError::Refused(_)) => {
+                *self.content = SessionContent::Gone;
+                self.session.cancel();
+            }
+            // The file is lost, so the session cannot continue.
+            Err(_) if matches!(*self.content, SessionContent::Gone) => self.session.cancel(),
+            Err(_) => self.roll_back().await?,
+        }
+        result
+    }
+
+    async fn conclude(&mut self, digest: Digest) -> Result<Finished, UploadError> {
+        let blobs = self.session.uploads().blobs().clone();
+        let wanted = blobs.redundancy(self.session.repository());
+        let replication = match &mut *self.content {
+            SessionContent::Gone => return Err(UploadError::Unknown),
+            SessionContent::Memory(held) => {
+                if Digest::of(digest.algorithm(), held.bytes()) != digest {
+                    return Err(UploadError::DigestMismatch { digest });
+                }
+                let body = Body::Inline(Bytes::copy_from_slice(held.bytes()));
+                let size = held.bytes().len() as u64;
+                blobs.make_room(self.session.repository(), &digest, size).await?;
+                return finished(self.link(digest, size, body).await?);
+            }
+            SessionContent::Sealed { digest: sealed, .. } if *sealed != digest => {
+                return Err(UploadError::DigestMismatch { digest });
+            }
+            SessionContent::Sealed { size, .. } => Replication::new(&blobs, digest, *size, ReplicaSource::File, wanted),
+            SessionContent::File(file) => {
+                let (consensus, repository) = (blobs.consensus(), self.session.repository());
+                let size = file.writer.len();
+                blobs.make_room(repository, &digest, size).await?;
+                // Apply decides this again. Here, it saves copying the bytes.
+                let (registry, rules) = (consensus.registry(), consensus.rules());
+                if let Some(refusal) = registry.over_quota(&rules, repository, &digest, size)?
+                    && !registry.has_room_for_signature(&rules, repository, size)?
+                {
+                    return Err(UploadError::Refused(refusal));
+                }
+                let (actual, sums) = file.writer.digests(digest.algorithm()).await?;
+                if actual != digest {
+                    return Err(UploadError::DigestMismatch { digest });
+                }
+                if !blobs.consensus().quorum_reachable() {
+                    return Err(UploadError::NoQuorum);
+                }
+                self.seal(&blobs, digest, sums, wanted).await?
+            }
+        };
+        let (this, size) = (&*self, replication.size());
+        finished(replication.commit(|body| this.link(digest, size, body)).await?)
+    }
+
+    /// Makes the file durable here and its copies on other nodes, all at the same time.
+    async fn seal(
+        &mut self,
+        blobs: &Blobs,
+        digest: Digest,
+        sums: Digest,
+        wanted: Redundancy,
+    ) -> Result<Replication, UploadError> {
+        let SessionContent::File(file) = std::mem::replace(&mut *self.content, SessionContent::Gone) else {
+            return Err(UploadError::Unknown);
+        };
+        let size = file.writer.len();
+        let mut replication = Replication::new(blobs, digest, size, ReplicaSource::File, wanted);
+        let promises = file.fanout.seal(Seal { digest, size, sums });
+        match file.writer.seal(digest).await {
+            Ok(_) => {}
+            Err(SealError::Storage(error)) => return Err(error.into()),
+            Err(SealError::DigestMismatch { actual }) => {
+                let what = format!("an upload with the digest {digest} was stored with the digest {actual}");
+                return Err(StorageError::corrupt(what).into());
+            }
+        }
+        blobs.tally().stored(&digest);
+        self.sealed(digest, size);
+        replication.count_or_send(promises);
+        Ok(replication)
+    }
+
+    async fn link(&self, digest: Digest, size: u64, body: Body) -> Result<Answer, UploadError> {
+        self.session.check_open()?;
+        // The session's id is the request id, so a second digest would get the answer to the first one.
+        if *self.session.proposed().get_or_init(|| digest) != digest {
+            return Err(UploadError::DigestMismatch { digest });
+        }
+        let repository = self.session.repository().clone();
+        let command = Command::LinkBlob { repository, digest, size, body };
+        match self.session.uploads().blobs().consensus().propose(self.session.id(), command).await {
+            Ok(answer) => Ok(answer),
+            Err(ProposeError::NoQuorum) => Err(UploadError::NoQuorum),
+            Err(ProposeError::OutcomeUnknown) => Err(UploadError::OutcomeUnknown),
+        }
+    }
+}
+
+impl From<BlobError> for UploadError {
+    fn from(error: BlobError) -> Self {
+        match error {
+            BlobError::TooFewCopies | BlobError::Unreachable => Self::NoQuorum,
+            BlobError::Storage(error) => Self::Storage(error),
+        }
+    }
+}
+
+fn finished(answer: Answer) -> Result<Finished, UploadError> {
+    match answer.result {
+        Ok(_) => Ok(Finished { revision: answer.revision }),
+        Err(refusal @ (Refusal::QuotaExceeded { .. } | Refusal::RepositoryDeleting)) => {
+            Err(UploadError::Refused(refusal))
+        }
+        // Other links are only refused because the log moved on too far while they waited. A retry will tell.
+        Err(refusal) => {
+            tracing::warn!(%refusal, "cannot link an upload to its repository");
+            Err(UploadError::OutcomeUnknown)
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Refuses a size that a client announces and that cannot fit, before the bytes are sent.
+
+use flotilla_raft::WholeState as _;
+use flotilla_raft::command::INLINE_BODY_MAX;
+use flotilla_storage::{Algorithm, Digest, StorageError};
+
+use super::session::{Turn, UploadError};
+use crate::process::blocking::blocking;
+
+/// From this size on, in bytes, it is worth asking the disk for its free space.
+const LARGE: u64 = 1 << 20;
+
+impl Turn {
+    /// Checks that `length` more bytes can become part of a blob, whose digest is known in a closing request. The same
+    /// limits apply again while the bytes arrive, because other uploads use the room as well.
+    ///
+    /// # Errors
+    /// `TooLarge`, `NoRoom`, or `Refused` by a quota, which ends the session.
+    pub(crate) async fn check_room(&self, length: u64, digest: Option<Digest>) -> Result<(), UploadError> {
+        let (size, uploads) = (self.offset().saturating_add(length), self.session.uploads());
+        let limit = uploads.blobs().config().max_blob_size.as_u64();
+        if size > limit {
+            return Err(UploadError::TooLarge { limit });
+        }
+        if length <= INLINE_BODY_MAX {
+            return Ok(());
+        }
+        self.check_quota(size, digest).await?;
+        self.check_disk(length).await.inspect_err(|error| uploads.note_failure(error))
+    }
+
+    async fn check_quota(&self, size: u64, digest: Option<Digest>) -> Result<(), UploadError> {
+        let (blobs, repository) = (self.session.uploads().blobs(), self.session.repository());
+        let (registry, rules) = (blobs.consensus().registry(), blobs.consensus().rules());
+        // No repository holds a blob with this digest.
+        let named = digest.unwrap_or_else(|| Digest::of(Algorithm::Sha256, self.session.id().as_bytes()));
+        blobs.make_room(repository, &named, size).await?;
+        let Some(refusal) = registry.over_quota(&rules, repository, &named, size)? else { return Ok(()) };
+        if registry.has_room_for_signature(&rules, repository, size)? {
+            return Ok(());
+        }
+        // A blob that the repository already holds needs no room, and only the digest will show whether this is one.
+        let (registry, repository) = (registry.clone(), repository.clone());
+        if digest.is_none() && blocking(move || registry.has_blob_of_at_least(&repository, size)).await?? {
+            return Ok(());
+        }
+        self.session.cancel();
+        Err(UploadError::Refused(refusal))
+    }
+
+    async fn check_disk(&self, length: u64) -> Result<(), UploadError> {
+        let blobs = self.session.uploads().blobs();
+        if !blobs.is_within_limit(length) {
+            return Err(UploadError::NoRoom { length, limit: "`storage_limit`, or the size of its volume" });
+        }
+        if length < LARGE {
+            return Ok(());
+        }
+        let disk = blobs.disk().clone();
+        let free: Result<u64, StorageError> = blocking(move || disk.free_bytes()).await?;
+        if free?.saturating_sub(blobs.config().min_free.as_u64()) < length {
+            return Err(UploadError::NoRoom { length, limit: "the free space of its disk, less `min_free`" });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,459 @@
+//! One upload session: bytes that arrive in one request after another, and become a blob of its repository.
+//!
+//! The offset is the end of the last completed request. The bytes of an interrupted request are discarded, at the
+//! latest when the next request begins. So the offset that a client gets only counts bytes that are really here.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flotilla_raft::command::INLINE_BODY_MAX;
+use flotilla_raft::{Pin, Refusal, RepositoryName, actor};
+use flotilla_storage::{Digest, StorageError};
+use futures::Stream;
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use super::Uploads;
+use crate::access::fairness::Holder;
+use crate::access::fairness::crowding::Holding;
+use crate::blobs::{Blobs, BodyError, Fanout, Pieces, StagingWriter};
+use crate::http::memory::{Budget, Share};
+use crate::process::blocking::blocking;
+
+/// How long a request waits for the previous one, which may not have noticed yet that its connection broke.
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a request to an upload session failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UploadError {
+    /// There is no such session in this repository: it has ended, or never existed.
+    #[error("unknown upload session")]
+    Unknown,
+    /// Another request is using the session.
+    #[error("another request for this upload is in progress")]
+    Busy,
+    /// The chunk does not begin where the session ends.
+    #[error("the chunk must begin at byte {offset}")]
+    OutOfOrder {
+        /// The session's offset in bytes.
+        offset: u64,
+    },
+    /// The body is not as long as its `Content-Range` says.
+    #[error("the length of the body does not match its Content-Range")]
+    WrongLength,
+    /// The blob would exceed the size limit.
+    #[error("a blob may have at most {limit} bytes; an administrator can raise `max_blob_size`")]
+    TooLarge {
+        /// The limit in bytes.
+        limit: u64,
+    },
+    /// The announced bytes do not fit on this node.
+    #[error("this node has no room for {length} more bytes within {limit}; pulls still work")]
+    NoRoom {
+        /// The announced size in bytes.
+        length: u64,
+        /// What limits the room.
+        limit: &'static str,
+    },
+    /// The body did not arrive completely.
+    #[error(transparent)]
+    Body(#[from] BodyError),
+    /// The bytes have another digest.
+    #[error("the uploaded bytes do not match the digest {digest}")]
+    DigestMismatch {
+        /// The digest that the client named.
+        digest: Digest,
+    },
+    /// The limit for open sessions on this node is reached.
+    #[error("too many upload sessions are open")]
+    TooMany,
+    /// Too few nodes can be reached. The session stays open, and the request can be retried.
+    #[error("too few nodes can be reached; `flotilla status` says why")]
+    NoQuorum,
+    /// The blob may have been linked or not. The request can be retried.
+    #[error("it is unknown whether the upload was finished; try again")]
+    OutcomeUnknown,
+    /// The repository may not hold the blob. The session has ended.
+    #[error(transparent)]
+    Refused(Refusal),
+    /// This node's disk failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+/// An upload session.
+pub(crate) struct Session {
+    uploads: Uploads,
+    id: Uuid,
+    repository: RepositoryName,
+    /// The client that opened it.
+    actor: Arc<str>,
+    uploader: Holder,
+    memory: Budget,
+    content: Arc<tokio::sync::Mutex<SessionContent>>,
+    offset: AtomicU64,
+    cancelled: AtomicBool,
+    touched: Mutex<Instant>,
+    /// The digest that was proposed under this session's id.
+    proposed: OnceLock<Digest>,
+}
+
+/// Where the bytes of a session are.
+pub(super) enum SessionContent {
+    /// In memory, while they are few. They become part of a log entry, or move to a file when there are more.
+    Memory(Held),
+    /// In a staging file here, and in unfinished copies on other nodes.
+    File(Box<OnDisk>),
+    /// In a durable file here. There are not enough copies yet, or the link has not been committed.
+    Sealed {
+        /// The blob's digest.
+        digest: Digest,
+        /// Its size in bytes.
+        size: u64,
+        /// Keeps the file until it has a name.
+        _pin: Pin,
+    },
+    /// The session is over.
+    Gone,
+}
+
+/// A session's file and its copies.
+pub(super) struct OnDisk {
+    /// This node's file.
+    pub(super) writer: StagingWriter,
+    /// The other nodes' copies.
+    pub(super) fanout: Fanout,
+}
+
+/// Bytes in memory, which count towards a budget.
+pub(super) struct Held {
+    bytes: Vec<u8>,
+    share: Share,
+}
+
+impl Held {
+    fn extend(&mut self, piece: &[u8]) -> bool {
+        let fits = (self.bytes.len() + piece.len()) as u64 <= INLINE_BODY_MAX && self.share.grow(piece.len());
+        if fits {
+            self.bytes.extend_from_slice(piece);
+        }
+        fits
+    }
+
+    fn truncate(&mut self, length: u64) {
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        self.bytes.truncate(length);
+        self.share.shrink_to(self.bytes.len());
+    }
+
+    /// The bytes themselves.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Session {
+    pub(super) fn new(
+        uploads: Uploads,
+        id: Uuid,
+        repository: RepositoryName,
+        uploader: Holder,
+        memory: Budget,
+    ) -> Self {
+        let held = Held { bytes: Vec::new(), share: memory.share() };
+        Self {
+            uploads,
+            id,
+            repository,
+            actor: actor::current(),
+            uploader,
+            memory,
+            content: Arc::new(SessionContent::Memory(held).into()),
+            offset: AtomicU64::new(0),
+            cancelled: AtomicBool::new(false),
+            touched: Mutex::new(Instant::now()),
+            proposed: OnceLock::new(),
+        }
+    }
+
+    /// The digest that was proposed under this session's id.
+    pub(super) fn proposed(&self) -> &OnceLock<Digest> {
+        &self.proposed
+    }
+
+    /// The client that opened it.
+    pub(super) fn actor(&self) -> &Arc<str> {
+        &self.actor
+    }
+
+    /// The client that it counts towards.
+    pub(super) fn uploader(&self) -> &Holder {
+        &self.uploader
+    }
+
+    /// Its id, which is also the request id of the link at its end.
+    pub(crate) fn id(&self) -> Uuid {
+        self.id
+    }
+
+    /// The repository that the blob will belong to.
+    pub(crate) fn repository(&self) -> &RepositoryName {
+        &self.repository
+    }
+
+    /// The sessions of this node.
+    pub(crate) fn uploads(&self) -> &Uploads {
+        &self.uploads
+    }
+
+    fn blobs(&self) -> &Blobs {
+        self.uploads.blobs()
+    }
+
+    /// The number of bytes of all completed requests.
+    pub(crate) fn offset(&self) -> u64 {
+        self.offset.load(Ordering::Acquire)
+    }
+
+    /// Waits for the previous request, if there is one, and excludes others until the turn is over.
+    ///
+    /// # Errors
+    /// `Busy`, `Unknown`; `Storage` if the rest of an earlier request could not be discarded.
+    pub(crate) async fn turn(self: &Arc<Self>) -> Result<Turn, UploadError> {
+        let lock = Arc::clone(&self.content).lock_owned();
+        let content = timeout(TURN_TIMEOUT, lock).await.map_err(|_| UploadError::Busy)?;
+        let mut turn = Turn { session: Arc::clone(self), content };
+        turn.roll_back().await?;
+        self.check_open()?;
+        match *turn.content {
+            SessionContent::Gone => Err(UploadError::Unknown),
+            _ => Ok(turn),
+        }
+    }
+
+    /// Cancels the session. A request in progress reads its body to the end, and then fails with `Unknown`.
+    pub(crate) fn cancel(&self) {
+        self.fail_request();
+        self.uploads.close_session(self.id);
+        if let Ok(mut content) = self.content.try_lock() {
+            *content = SessionContent::Gone;
+        }
+    }
+
+    /// Makes the request that is using the session fail with `Unknown`, once it has read its body.
+    pub(super) fn fail_request(&self) {
+        self.cancelled.store(true, Ordering::Release);
+    }
+
+    /// Ends the session unless a request is using it. Returns its bytes; dropping them may block.
+    pub(super) fn end_if_idle(&self) -> Option<SessionContent> {
+        let mut content = self.content.try_lock().ok()?;
+        Some(std::mem::replace(&mut *content, SessionContent::Gone))
+    }
+
+    /// Whether it keeps a file open although no request is using it.
+    pub(super) fn has_idle_file(&self) -> bool {
+        self.content.try_lock().is_ok_and(|content| matches!(*content, SessionContent::File(_)))
+    }
+
+    /// What decides whether it must make room for another session.
+    pub(super) fn as_holding(&self) -> Holding<'_> {
+        Holding { holder: &self.uploader, idle: (!self.is_busy()).then(|| self.idle()), is_empty: self.offset() == 0 }
+    }
+
+    /// # Errors
+    /// `Unknown` if the session was cancelled.
+    pub(super) fn check_open(&self) -> Result<(), UploadError> {
+        if self.cancelled.load(Ordering::Acquire) { Err(UploadError::Unknown) } else { Ok(()) }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.content.try_lock().is_err()
+    }
+
+    pub(super) fn idle(&self) -> Duration {
+        self.touched.lock().elapsed()
+    }
+
+    fn touch(&self) {
+        *self.touched.lock() = Instant::now();
+    }
+}
+
+/// A request's exclusive use of a session.
+pub(crate) struct Turn {
+    pub(super) session: Arc<Session>,
+    pub(super) content: OwnedMutexGuard<SessionContent>,
+}
+
+impl Turn {
+    /// The number of bytes of all completed requests.
+    pub(crate) fn offset(&self) -> u64 {
+        self.session.offset()
+    }
+
+    /// Whether the bytes are already durable here under their digest, and only copies and the link are missing.
+    pub(crate) fn is_sealed(&self) -> bool {
+        matches!(*self.content, SessionContent::Sealed { .. })
+    }
+
+    /// Receives a request's body, of `length` bytes if that is known. The bytes only count once [`Turn::commit`] or
+    /// [`Turn::finish`] is called. After an error, the session is as it was before.
+    ///
+    /// # Errors
+    /// See [`UploadError`].
+    pub(crate) async fn append<S, E>(&mut self, body: S, length: Option<u64>) -> Result<(), UploadError>
+    where
+        S: Stream<Item = Result<Bytes, E>> + Unpin,
+    {
+        let result = self.receive(body, length).await;
+        self.session.touch();
+        if let Err(error) = &result {
+            self.session.uploads.note_failure(error);
+            self.roll_back().await?;
+        }
+        result
+    }
+
+    async fn receive<S, E>(&mut self, body: S, length: Option<u64>) -> Result<(), UploadError>
+    where
+        S: Stream<Item = Result<Bytes, E>> + Unpin,
+    {
+        let config = self.session.blobs().config();
+        let (limit, start) = (config.max_blob_size.as_u64(), self.offset());
+        let mut pieces = Pieces::new(body, config.body_timeout);
+        let mut came = 0;
+        while let Some(piece) = pieces.next().await {
+            let piece = piece?;
+            came += piece.len() as u64;
+            if length.is_some_and(|length| came > length) {
+                return Err(UploadError::WrongLength);
+            }
+            if start + came > limit {
+                return Err(UploadError::TooLarge { limit });
+            }
+            self.take(piece).await?;
+            self.session.touch();
+        }
+        match length {
+            Some(length) if came != length => Err(UploadError::WrongLength),
+            _ => Ok(()),
+        }
+    }
+
+    async fn take(&mut self, piece: Bytes) -> Result<(), UploadError> {
+        if let SessionContent::Memory(held) = &mut *self.content {
+            if held.extend(&piece) {
+                return Ok(());
+            }
+            self.spill().await?;
+        }
+        match &mut *self.content {
+            SessionContent::File(file) => Ok(file.push(piece).await?),
+            SessionContent::Memory(_) | SessionContent::Sealed { .. } | SessionContent::Gone => {
+                Err(UploadError::Unknown)
+            }
+        }
+    }
+
+    /// Moves the bytes from memory to a file, and begins the copies on other nodes.
+    async fn spill(&mut self) -> Result<(), UploadError> {
+        self.session.uploads.make_room_for_file();
+        let blobs = self.session.blobs();
+        let disk = blobs.disk().clone();
+        let staging = blocking(move || disk.stage()).await??;
+        // The digest is not known yet, so the copies go to any nodes. Once it is, they move to where they belong.
+        let (key, wanted) = (self.session.id.as_bytes(), blobs.redundancy(&self.session.repository));
+        let mut peers = blobs.replication_targets(key.last_chunk::<8>().map_or(&[], |key| key), wanted.replicas);
+        peers.truncate(wanted.replicas.saturating_sub(1));
+        let fanout = Fanout::begin(blobs, self.session.id, &peers, blobs.needed_others(wanted).max(1));
+        let mut file = Box::new(OnDisk { writer: StagingWriter::new(staging), fanout });
+        if let SessionContent::Memory(held) = &*self.content
+            && !held.bytes.is_empty()
+        {
+            file.push(Bytes::copy_from_slice(&held.bytes)).await?;
+            // Memory holds them until they are written, because they belong to completed requests.
+            file.writer.flush().await?;
+        }
+        *self.content = SessionContent::File(file);
+        Ok(())
+    }
+
+    /// Keeps the bytes of the request. Returns the new offset.
+    ///
+    /// # Errors
+    /// The session was cancelled, or the disk failed.
+    pub(crate) async fn commit(mut self) -> Result<u64, UploadError> {
+        self.session.check_open()?;
+        match &mut *self.content {
+            SessionContent::Gone => return Err(UploadError::Unknown),
+            // Nothing can be added to bytes that are already durable under their digest.
+            SessionContent::Sealed { size, .. } => return Err(UploadError::OutOfOrder { offset: *size }),
+            SessionContent::Memory(_) => {}
+            SessionContent::File(file) => {
+                if let Err(error) = file.writer.flush().await {
+                    let error = error.into();
+                    self.session.uploads.note_failure(&error);
+                    self.roll_back().await?;
+                    return Err(error);
+                }
+            }
+        }
+        let offset = self.content.len();
+        self.session.offset.store(offset, Ordering::Release);
+        Ok(offset)
+    }
+
+    /// Discards everything that arrived since the last completed request.
+    pub(super) async fn roll_back(&mut self) -> Result<(), StorageError> {
+        let offset = self.offset();
+        if self.content.len() == offset {
+            return Ok(());
+        }
+        match &mut *self.content {
+            SessionContent::Memory(held) => held.truncate(offset),
+            // A session without bytes has no file and no copies.
+            SessionContent::File(_) if offset == 0 => {
+                let held = Held { bytes: Vec::new(), share: self.session.memory.share() };
+                *self.content = SessionContent::Memory(held);
+            }
+            SessionContent::File(file) => {
+                // Copies cannot go back. The other nodes get the whole blob at the end.
+                file.fanout = Fanout::default();
+                file.writer.truncate(offset).await?;
+            }
+            SessionContent::Sealed { .. } | SessionContent::Gone => {}
+        }
+        Ok(())
+    }
+
+    /// Records that the file has become a blob here.
+    pub(super) fn sealed(&mut self, digest: Digest, size: u64) {
+        let (_, pin) = self.session.blobs().consensus().promises().pin(&digest);
+        *self.content = SessionContent::Sealed { digest, size, _pin: pin };
+        self.session.offset.store(size, Ordering::Release);
+    }
+}
+
+impl SessionContent {
+    fn len(&self) -> u64 {
+        match self {
+            Self::Memory(held) => held.bytes.len() as u64,
+            Self::File(file) => file.writer.len(),
+            Self::Sealed { size, .. } => *size,
+            Self::Gone => 0,
+        }
+    }
+}
+
+impl OnDisk {
+    async fn push(&mut self, piece: Bytes) -> Result<(), StorageError> {
+        let written = self.writer.write(piece.clone());
+        let (written, ()) = futures::join!(written, self.fanout.push(&piece));
+        written
+    }
+}

@@ -1,0 +1,221 @@
+//! The upload sessions of this node: found by id and repository, limited in number, memory and open files, and ended
+//! when they expire or their room is needed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use flotilla_raft::{RepositoryName, Tasks, actor};
+use flotilla_storage::StorageError;
+use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
+use uuid::Uuid;
+
+use super::session::{Session, SessionContent, UploadError};
+use super::{Uploads, upload_id};
+use crate::access::fairness::crowding::{self, PAUSE_MAX};
+use crate::access::fairness::{Holder, Pool, Shortage};
+use crate::http::memory::Budget;
+
+/// The most memory for all sessions together, in bytes. Beyond that, bytes are written to files at once.
+const MEMORY_MAX: usize = 16 * 1024 * 1024;
+
+/// How often to look for expired sessions and copies.
+const SWEEP_EVERY: Duration = Duration::from_secs(15);
+
+/// The sessions that this node owns.
+pub(super) struct Sessions {
+    table: Mutex<HashMap<Uuid, Arc<Session>>>,
+    memory: Budget,
+    /// Whether bytes were refused for lack of space since the last sweep.
+    was_disk_full: AtomicBool,
+    shortage: Shortage,
+}
+
+impl Default for Sessions {
+    fn default() -> Self {
+        Self {
+            table: Mutex::default(),
+            memory: Budget::new(MEMORY_MAX),
+            was_disk_full: AtomicBool::default(),
+            shortage: Shortage::of(Pool::Uploads),
+        }
+    }
+}
+
+/// The most abandoned sessions that may have a file; with those that only pause, twice as many. Each keeps it open, a large
+/// one twice, and connections may use three quarters of the limit for open files.
+fn idle_files_max() -> usize {
+    usize::try_from(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).unwrap_or(usize::MAX)
+}
+
+/// Ends a session, unless a request has just begun to use it. Its file and its copies on other nodes are deleted.
+fn end(table: &mut HashMap<Uuid, Arc<Session>>, session: &Session) -> bool {
+    let Some(content) = session.end_if_idle() else { return false };
+    table.remove(&session.id());
+    tracing::debug!(upload = %session.id(), repository = %session.repository(), "ended an idle upload to make room");
+    if matches!(content, SessionContent::File(_)) {
+        tokio::task::spawn_blocking(move || drop(content));
+    }
+    true
+}
+
+/// An upload session for a single request. Once this is dropped, the session can no longer be found, but a finish that
+/// is in progress continues.
+pub(crate) struct OneRequest(pub(crate) Arc<Session>);
+
+impl Drop for OneRequest {
+    fn drop(&mut self) {
+        self.0.uploads().close_session(self.0.id());
+    }
+}
+
+impl Uploads {
+    /// The number of open sessions.
+    pub(crate) fn len(&self) -> usize {
+        self.sessions.table.lock().len()
+    }
+
+    /// The clients that have lately had too many sessions.
+    pub(crate) fn shortage(&self) -> &Shortage {
+        &self.sessions.shortage
+    }
+
+    /// Opens an upload session for the current actor. If there are too many, ends one of the client that has the most.
+    ///
+    /// # Errors
+    /// Too many sessions are open, and none can be ended.
+    pub(crate) fn open_session(
+        &self,
+        repository: &RepositoryName,
+        uploader: Holder,
+    ) -> Result<Arc<Session>, UploadError> {
+        let mut table = self.sessions.table.lock();
+        if table.len() >= self.blobs.config().max_uploads {
+            let sessions: Vec<_> = table.values().collect();
+            let open: Vec<_> = sessions.iter().map(|session| session.as_holding()).collect();
+            // Clients may share an account or an address, but rarely a repository as well.
+            let is_other_push = |position: usize| sessions[position].repository() != repository;
+            let position = crowding::displaced(&open, &uploader, is_other_push, self.shortage());
+            let displaced = Arc::clone(sessions[position.ok_or(UploadError::TooMany)?]);
+            if !end(&mut table, &displaced) {
+                displaced.fail_request();
+                table.remove(&displaced.id());
+            }
+        }
+        let id = upload_id::new(self.blobs.consensus().node_id());
+        let session = Session::new(self.clone(), id, repository.clone(), uploader, self.sessions.memory.clone());
+        let session = Arc::new(session);
+        table.insert(id, Arc::clone(&session));
+        Ok(session)
+    }
+
+    /// Ends an idle session if too many of them keep a file open. Called before another file is opened.
+    pub(super) fn make_room_for_file(&self) {
+        let limit = idle_files_max();
+        let mut table = self.sessions.table.lock();
+        if table.len() <= limit {
+            return;
+        }
+        let with_files: Vec<_> = table.values().filter(|session| session.has_idle_file()).cloned().collect();
+        if with_files.len() < limit {
+            return;
+        }
+        let open: Vec<_> = with_files.iter().map(|session| session.as_holding()).collect();
+        // A push that is under way only loses its file if that is urgent.
+        let is_urgent = open.len() / 2 >= limit;
+        for position in
+            crowding::surplus(&open, 1, |upload, is_large| is_urgent || (is_large && upload.idle >= Some(PAUSE_MAX)))
+        {
+            self.shortage().note(open[position].holder);
+            end(&mut table, &with_files[position]);
+        }
+    }
+
+    /// Finds an open session of this node. A session of another repository or client counts as unknown.
+    ///
+    /// # Errors
+    /// `Unknown`.
+    pub(crate) fn find_session(&self, repository: &RepositoryName, id: Uuid) -> Result<Arc<Session>, UploadError> {
+        let table = self.sessions.table.lock();
+        let is_own =
+            |session: &&Arc<Session>| session.repository() == repository && *session.actor() == actor::current();
+        let session = table.get(&id).filter(is_own);
+        session.cloned().ok_or(UploadError::Unknown)
+    }
+
+    /// Whether a client has used a session of this node in the last few seconds. A stopping node waits for no others.
+    pub(crate) fn is_uploaded_to(&self) -> bool {
+        let table = self.sessions.table.lock();
+        table.values().any(|session| session.idle() < PAUSE_MAX)
+    }
+
+    /// Whether a session with this id is open here.
+    pub(crate) fn has_session(&self, id: Uuid) -> bool {
+        self.sessions.table.lock().contains_key(&id)
+    }
+
+    /// Removes a session that was finished or cancelled.
+    pub(super) fn close_session(&self, id: Uuid) {
+        self.sessions.table.lock().remove(&id);
+    }
+
+    /// Starts the task that ends expired sessions and copies.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        let shortest = self.blobs.config().upload_ttl.min(self.blobs.copy_stall());
+        let pause = SWEEP_EVERY.min(shortest / 2).max(Duration::from_millis(100));
+        tasks.every("expired uploads", pause, self, |uploads| async move {
+            uploads.sweep_sessions();
+            uploads.blobs.copies().expire(uploads.blobs.copy_stall());
+            uploads.free_disk().await;
+            anyhow::Ok(())
+        });
+    }
+
+    /// Takes note if bytes did not fit on the disk. They are discarded, so the disk does not look full afterwards.
+    pub(super) fn note_failure(&self, error: &UploadError) {
+        if matches!(error, UploadError::Storage(StorageError::Full { .. }) | UploadError::NoRoom { .. }) {
+            self.sessions.was_disk_full.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// If the disk is too full for pushes, ends the abandoned sessions of the client whose idle ones take the most space.
+    async fn free_disk(&self) {
+        let was_full = self.sessions.was_disk_full.swap(false, Ordering::Relaxed);
+        let sessions = self.largest_idle_files();
+        if sessions.is_empty() {
+            return;
+        }
+        if !was_full && !matches!(self.blobs.require_room().await, Err(StorageError::Full { .. })) {
+            return;
+        }
+        let mut table = self.sessions.table.lock();
+        let abandoned = sessions.iter().filter(|session| session.idle() >= self.blobs.copy_stall());
+        let ended = abandoned.filter(|session| end(&mut table, session)).count();
+        if ended > 0 {
+            tracing::warn!(ended, "ended abandoned upload sessions because the disk is nearly full");
+        }
+    }
+
+    /// The idle sessions with a file, of the client that has the most bytes in such sessions.
+    fn largest_idle_files(&self) -> Vec<Arc<Session>> {
+        let mut by_uploader = HashMap::<Holder, Vec<_>>::new();
+        for session in self.sessions.table.lock().values().filter(|session| session.has_idle_file()) {
+            by_uploader.entry(session.uploader().clone()).or_default().push(Arc::clone(session));
+        }
+        let bytes = |sessions: &Vec<Arc<Session>>| sessions.iter().map(|session| session.offset()).sum::<u64>();
+        by_uploader.into_values().max_by_key(bytes).unwrap_or_default()
+    }
+
+    fn sweep_sessions(&self) {
+        let limit = self.blobs.config().upload_ttl;
+        let mut table = self.sessions.table.lock();
+        let before = table.len();
+        table.retain(|_, session| session.is_busy() || session.idle() < limit);
+        let (ended, open) = (before - table.len(), table.len());
+        if ended > 0 {
+            tracing::info!(ended, open, "ended expired upload sessions");
+        }
+    }
+}

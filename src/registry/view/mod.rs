@@ -1,0 +1,318 @@
+//! The state as one client may see it. Handlers and pages have no other way to read repositories, so they cannot forget
+//! to check a permission (invariant I35), a block or a deletion (invariant I42).
+
+mod content;
+mod history;
+mod repository;
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, web};
+use flotilla_raft::rules::Quota;
+use flotilla_raft::second_site::FollowScope;
+use flotilla_raft::{
+    Change, DocumentName, Place, Registry, RepositoryDeletion, RepositoryName, RepositorySize, WholeState as _,
+};
+use flotilla_storage::{Digest, StorageError};
+
+use crate::access::Client;
+use crate::documents::access::{AccessRules, Permission};
+use crate::documents::in_force::InForce;
+use crate::documents::retention::RetentionRules;
+use crate::http::error::{Code, HttpError};
+use crate::http::guard::Guard;
+use crate::http::record::ContentNotes;
+use crate::http::request::client;
+pub(crate) use content::{Grant, Handout, Item, Purpose};
+pub(crate) use repository::Repository;
+
+/// How many repositories are read at a time, once some have been left out.
+const SCAN: usize = 1000;
+
+/// What the sender of a request may read. Cheap to clone. As with [`Registry`], lists must be read on a blocking thread.
+#[derive(Clone)]
+pub(crate) struct View {
+    client: Arc<Client>,
+    registry: Registry,
+    documents: InForce,
+    notes: ContentNotes,
+}
+
+/// A batch of changes, without those that the client may not see.
+pub(crate) struct VisibleChanges {
+    pub(crate) changes: Vec<(Place, Change)>,
+    /// Where the batch ends; `None` if there were no changes at all.
+    pub(crate) end: Option<Place>,
+    /// Whether more changes may follow in the state.
+    pub(crate) is_full: bool,
+}
+
+impl View {
+    /// The view of the client that sent a request.
+    ///
+    /// # Errors
+    /// 500 if the guard has not identified it.
+    pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
+        let guard = guard(request)?;
+        let registry = guard.consensus().registry().clone();
+        let documents = guard.access().documents().clone();
+        Ok(Self { client: client(request)?, registry, documents, notes: ContentNotes::of(request) })
+    }
+
+    /// A repository that the caller has checked the permission for.
+    fn open(&self, name: RepositoryName) -> Repository {
+        Repository::new(self.registry.clone(), name, self.client.clone(), self.notes.clone())
+    }
+
+    /// Whether a manifest is blocked, and this client may not examine it. That needs the permission `audit`.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn withholds(&self, digest: &Digest) -> Result<bool, StorageError> {
+        Ok(!self.client.may(Permission::Audit, None) && self.registry.blocked_by(digest)?.is_some())
+    }
+
+    /// Adds the texts of the blocks that stop a manifest, if the client may audit. Returns how many bytes were added.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn add_blocks(
+        &self,
+        digest: &Digest,
+        texts: &mut BTreeMap<DocumentName, String>,
+    ) -> Result<u64, StorageError> {
+        let mut added_bytes = 0;
+        for name in self.registry.blocks_of(digest)? {
+            if self.client.may(Permission::Audit, None)
+                && !texts.contains_key(&name)
+                && let Some(text) = self.registry.document_at(&name, u64::MAX)?.and_then(|(_, version)| version.text)
+            {
+                added_bytes += text.len() as u64;
+                texts.insert(name, text);
+            }
+        }
+        Ok(added_bytes)
+    }
+
+    /// The client that this view belongs to.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Whether the client may pull from a repository.
+    pub(crate) fn sees(&self, name: &RepositoryName) -> bool {
+        self.client.may(Permission::Pull, Some(name))
+    }
+
+    /// A repository, whether it exists or not; `None` if the client may not pull from it.
+    pub(crate) fn repository(&self, name: RepositoryName) -> Option<Repository> {
+        self.sees(&name).then(|| self.open(name))
+    }
+
+    /// The whole state.
+    ///
+    /// # Errors
+    /// 403 without the permission `audit`.
+    pub(crate) fn everything(&self) -> Result<Registry, HttpError> {
+        if self.client.may(Permission::Audit, None) {
+            return Ok(self.registry.clone());
+        }
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this needs the permission audit"))
+    }
+
+    /// The state, for a follower that only reads these repositories. It gets all of them or nothing, because it would take a shorter
+    /// list for deletions.
+    ///
+    /// # Errors
+    /// 403 unless the client may follow them.
+    pub(crate) fn followed(&self, scope: &FollowScope) -> Result<Registry, HttpError> {
+        let Some(pattern) = scope.0.iter().find(|pattern| !self.client.may_follow(pattern)) else {
+            return Ok(self.registry.clone());
+        };
+        let message = format!(
+            "{} may not follow {pattern}: an access rule must name this, or a path above it with /**",
+            self.client.name()
+        );
+        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+    }
+
+    /// One of the repositories that a follower reads; `None` if it is not among them.
+    ///
+    /// # Errors
+    /// 403 unless the client may follow them.
+    pub(crate) fn followed_repository(
+        &self,
+        scope: &FollowScope,
+        name: RepositoryName,
+    ) -> Result<Option<Repository>, HttpError> {
+        self.followed(scope)?;
+        if !scope.covers(name.as_str()) {
+            return Ok(None);
+        }
+        let mut repository = self.open(name);
+        repository.is_followed = true;
+        Ok(Some(repository))
+    }
+
+    /// The first repository after `after` that is wanted.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn next_repository(
+        &self,
+        after: Option<&RepositoryName>,
+        is_wanted: impl Fn(&RepositoryName) -> bool,
+    ) -> Result<Option<Repository>, StorageError> {
+        let mut found = self.names(after.map(RepositoryName::as_str), 1, |name| is_wanted(name) && self.sees(name))?;
+        Ok(found.pop().map(|name| self.open(name)))
+    }
+
+    /// Up to `limit` names of repositories after `after`. An access token for the catalog names no repository, so only the
+    /// access rules decide.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn catalog(&self, after: Option<&str>, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
+        self.names(after, limit, |name| self.client.is_permitted(Permission::Pull, Some(name)))
+    }
+
+    fn names(
+        &self,
+        after: Option<&str>,
+        limit: usize,
+        is_listed: impl Fn(&RepositoryName) -> bool,
+    ) -> Result<Vec<RepositoryName>, StorageError> {
+        let read = |last: Option<&RepositoryName>, count| {
+            self.registry.repositories(last.map(RepositoryName::as_str).or(after), count)
+        };
+        first_listed(limit, read, is_listed)
+    }
+
+    /// Up to `limit` repositories after `after`, with their sizes.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn repository_sizes(
+        &self,
+        after: Option<&RepositoryName>,
+        limit: usize,
+    ) -> Result<Vec<(RepositoryName, RepositorySize)>, StorageError> {
+        let read = |last: Option<&(RepositoryName, RepositorySize)>, count| {
+            self.registry.repository_sizes(last.map(|(name, _)| name).or(after), count)
+        };
+        first_listed(limit, read, |(name, _)| self.sees(name))
+    }
+
+    /// Up to `limit` wanted repositories after `after` that were deleted, with the bytes that each keeps. Unless the client may
+    /// audit, only those that it may restore.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn deleted_repositories(
+        &self,
+        after: Option<&RepositoryName>,
+        limit: usize,
+        is_wanted: impl Fn(&RepositoryName, &RepositoryDeletion) -> bool,
+    ) -> Result<Vec<(RepositoryName, RepositoryDeletion, u64)>, StorageError> {
+        let read = |last: Option<&(RepositoryName, RepositoryDeletion)>, count| {
+            self.registry.deleted_repositories(last.map(|(name, _)| name).or(after), count)
+        };
+        let may_know = |name: &RepositoryName| {
+            self.client.may(Permission::Audit, None) || self.client.may(Permission::Manage, Some(name))
+        };
+        let found = first_listed(limit, read, |(name, deletion)| may_know(name) && is_wanted(name, deletion))?;
+        found
+            .into_iter()
+            .map(|(name, deletion)| self.registry.deleted_bytes(&name).map(|bytes| (name, deletion, bytes)))
+            .collect()
+    }
+
+    /// What the client may see of the next `limit` changes.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn changes(&self, after: Place, limit: usize) -> Result<VisibleChanges, StorageError> {
+        let mut changes = self.registry.changes(after, limit)?;
+        let end = changes.last().map(|(place, _)| *place);
+        let is_full = changes.len() == limit;
+        changes.retain(|(_, change)| self.sees(&change.repository));
+        Ok(VisibleChanges { changes, end, is_full })
+    }
+
+    /// How many bytes of a quota on a repository are used. That includes other repositories, so it is `None` unless the
+    /// quota limits this client, or the client may audit.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn used_bytes(&self, quota: &Quota, repository: &RepositoryName) -> Result<Option<u64>, StorageError> {
+        let may_know = self.client.may(Permission::Audit, None) || self.client.may(Permission::Push, Some(repository));
+        may_know.then(|| self.registry.used_bytes(quota, repository)).transpose()
+    }
+
+    /// The access rules; `None` unless the client may audit.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn access_rules(&self) -> Result<Option<Arc<AccessRules>>, StorageError> {
+        self.client.may(Permission::Audit, None).then(|| self.documents.access(&self.registry)).transpose()
+    }
+
+    /// The retention rules in force. Unreadable ones delete nothing.
+    pub(crate) fn retention(&self) -> Arc<RetentionRules> {
+        self.documents.retention(&self.registry).unwrap_or_default().content
+    }
+
+    /// The repositories of signers that the client sees.
+    pub(crate) fn signature_repositories(&self) -> Result<HashSet<RepositoryName>, StorageError> {
+        let mut repositories = self.documents.signature_repositories(&self.registry)?;
+        repositories.retain(|repository| self.sees(repository));
+        Ok(repositories)
+    }
+
+    /// The names of this registry in the settings.
+    pub(crate) fn registry_names(&self) -> Vec<String> {
+        self.documents.settings(&self.registry).map(|settings| settings.registry_names.clone()).unwrap_or_default()
+    }
+}
+
+fn guard(request: &HttpRequest) -> Result<&web::Data<Guard>, HttpError> {
+    request.app_data().ok_or_else(HttpError::internal)
+}
+
+/// The first `limit` rows that are listed. `read` returns a number of rows after the given one.
+fn first_listed<Row: Clone>(
+    limit: usize,
+    read: impl Fn(Option<&Row>, usize) -> Result<Vec<Row>, StorageError>,
+    is_listed: impl Fn(&Row) -> bool,
+) -> Result<Vec<Row>, StorageError> {
+    let mut found = Vec::new();
+    let mut last = None;
+    let mut count = limit;
+    while found.len() < limit {
+        let rows = read(last.as_ref(), count)?;
+        let is_all = rows.len() < count;
+        last = rows.last().cloned();
+        found.extend(rows.into_iter().filter(&is_listed));
+        if is_all {
+            break;
+        }
+        // A client that may see few of many repositories would otherwise cause a scan for each of them.
+        count = limit.max(SCAN);
+    }
+    found.truncate(limit);
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_filled_across_long_runs_of_hidden_rows() {
+        let read = |last: Option<&usize>, count| Ok((last.map_or(0, |last| last + 1)..5000).take(count).collect());
+        let listed = |limit| first_listed(limit, read, |row| row % 2100 == 0).unwrap();
+        assert_eq!([listed(0), listed(2), listed(9)], [vec![], vec![0, 2100], vec![0, 2100, 4200]]);
+    }
+}

@@ -1,0 +1,172 @@
+//! A repository that a client may read. Its methods match those of [`Registry`] with the same names, and fail
+//! only if data is damaged.
+
+use std::fmt;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use actix_web::HttpRequest;
+use bytes::Bytes;
+use flotilla_raft::{
+    LinkRecord, ManifestRecord, Referrer, Registry, RepositoryDeletion, RepositoryName, Tag, TagRecord, WholeState as _,
+};
+use flotilla_storage::{Digest, StorageError};
+
+use crate::access::Client;
+use crate::documents::access::Permission;
+use crate::http::error::{Code, HttpError};
+use crate::http::guard::checked_repository;
+use crate::http::record::ContentNotes;
+use crate::http::request::client;
+use crate::registry::image::{ImageGraph, Pointer, ShortDigest};
+
+/// The most manifests that are read for a short digest.
+const SIMILAR_MAX: usize = 64;
+
+pub(super) type Read<T> = Result<T, StorageError>;
+
+/// A repository for which the client's permission has been checked. It need not exist.
+#[derive(Clone)]
+pub(crate) struct Repository {
+    pub(super) registry: Registry,
+    name: RepositoryName,
+    client: Arc<Client>,
+    pub(super) notes: ContentNotes,
+    /// Whether the client reads it as a follower.
+    pub(super) is_followed: bool,
+}
+
+impl Repository {
+    pub(super) fn new(registry: Registry, name: RepositoryName, client: Arc<Client>, notes: ContentNotes) -> Self {
+        Self { registry, name, client, notes, is_followed: false }
+    }
+
+    /// The repository in the path of a request, exactly as the guard has checked it.
+    ///
+    /// # Errors
+    /// 500 if the route has none, or needs no permission.
+    pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
+        let name = checked_repository(request).ok_or_else(HttpError::internal)?;
+        let registry = super::guard(request)?.consensus().registry().clone();
+        Ok(Self::new(registry, name, client(request)?, ContentNotes::of(request)))
+    }
+
+    /// Whether the client may read blocked manifests.
+    pub(super) fn may_examine(&self) -> bool {
+        self.is_followed || self.client.may(Permission::Audit, None)
+    }
+
+    /// Whether the client may know what was deleted with the whole repository.
+    pub(super) fn may_know_deleted(&self) -> bool {
+        self.client.may(Permission::Audit, None) || self.client.may(Permission::Manage, Some(&self.name))
+    }
+
+    /// Its name.
+    pub(crate) fn name(&self) -> &RepositoryName {
+        &self.name
+    }
+
+    /// How its manifests are connected.
+    pub(crate) fn images(&self) -> ImageGraph<'_> {
+        ImageGraph::new(&self.registry, &self.name)
+    }
+
+    /// Whether it holds anything.
+    pub(crate) fn exists(&self) -> Read<bool> {
+        self.registry.repository_exists(&self.name)
+    }
+
+    /// The record of a tag.
+    pub(crate) fn tag(&self, tag: &Tag) -> Read<Option<TagRecord>> {
+        self.registry.tag(&self.name, tag)
+    }
+
+    /// A manifest by its digest.
+    pub(crate) fn manifest(&self, digest: &Digest) -> Read<Option<ManifestRecord>> {
+        self.registry.manifest(&self.name, digest)
+    }
+
+    /// The manifests whose digests begin like this.
+    pub(crate) fn manifests_beginning(&self, short: &ShortDigest) -> Read<Vec<Digest>> {
+        let found = self.registry.manifests_beginning(&self.name, &short.key(), SIMILAR_MAX)?;
+        Ok(found.into_iter().filter(|digest| short.begins(digest)).collect())
+    }
+
+    /// The manifest that a person names, if it is here.
+    ///
+    /// # Errors
+    /// Damaged data, or 400 if a short digest fits several.
+    pub(crate) fn resolve(&self, pointer: &Pointer) -> Result<Option<Digest>, HttpError> {
+        match pointer {
+            Pointer::Tag(tag) => Ok(self.tag(tag)?.map(|record| record.digest)),
+            Pointer::Digest(digest) => Ok(self.manifest(digest)?.map(|_| *digest)),
+            Pointer::Short(short) => match self.manifests_beginning(short)?[..] {
+                [one, other, ..] => {
+                    let message = format!("{short} fits both {one} and {other}: write more digits");
+                    Err(HttpError::bad_request(Code::DigestInvalid, message))
+                }
+                ref found => Ok(found.first().copied()),
+            },
+        }
+    }
+
+    /// Its last deletion, if that can be taken back.
+    pub(crate) fn deletion(&self) -> Read<Option<RepositoryDeletion>> {
+        self.registry.deletion(&self.name)
+    }
+
+    /// A blob by its digest.
+    pub(crate) fn link(&self, digest: &Digest) -> Read<Option<LinkRecord>> {
+        self.registry.link(&self.name, digest)
+    }
+
+    /// The bytes of a small manifest or blob, if this repository holds it. A manifest may name content that only other
+    /// repositories have. This ignores blocks, so only sizes and platforms may be taken from it: see [`Repository::content`].
+    pub(crate) fn body_for_summary(&self, digest: &Digest) -> Read<Option<Bytes>> {
+        if self.manifest(digest)?.is_none() && self.link(digest)?.is_none() {
+            return Ok(None);
+        }
+        self.registry.body(digest)
+    }
+
+    /// The blobs of a manifest that it held at a revision, with their sizes in bytes.
+    pub(crate) fn blobs_at(&self, manifest: &ManifestRecord, revision: u64) -> Read<Vec<(Digest, u64)>> {
+        self.registry.blobs_at(&self.name, manifest, revision)
+    }
+
+    /// Whether a manifest came from an upstream.
+    pub(crate) fn is_fetched(&self, digest: &Digest) -> Read<bool> {
+        self.registry.is_fetched(&self.name, digest)
+    }
+
+    /// Up to `limit` tags after `after`.
+    pub(crate) fn tags(&self, after: Option<&str>, limit: usize) -> Read<Vec<Tag>> {
+        self.registry.tags(&self.name, after, limit)
+    }
+
+    /// Up to `limit` tags after `after`, with what they point at.
+    pub(crate) fn tag_records(&self, after: Option<&Tag>, limit: usize) -> Read<Vec<(Tag, TagRecord)>> {
+        self.registry.tag_records(&self.name, after, limit)
+    }
+
+    /// Up to `limit` tags of a manifest after `after`.
+    pub(crate) fn tags_of(&self, digest: &Digest, after: Option<&Tag>, limit: usize) -> Read<Vec<Tag>> {
+        self.registry.tags_of(&self.name, digest, after, limit)
+    }
+
+    /// Calls `each` for the manifests after `after` that refer to `subject`, until it breaks.
+    pub(crate) fn referrers(
+        &self,
+        subject: &Digest,
+        after: Option<&Digest>,
+        each: impl FnMut(Digest, Referrer) -> ControlFlow<()>,
+    ) -> Read<()> {
+        self.registry.referrers(&self.name, subject, after, each)
+    }
+}
+
+impl fmt::Display for Repository {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.fmt(out)
+    }
+}

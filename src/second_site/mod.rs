@@ -1,0 +1,199 @@
+//! A second site: this cluster copies repositories of another one, and knows up to which revision (docs/adr/0027 and 0030).
+//!
+//! At the source: `api/source.rs` → [`offer`]. On this site's leader, [`worker`] starts the work for the role of each document:
+//!
+//! - A follower reads changes through the [`link`] into the [`backlog`] ([`read`]) → [`advance`] → [`fetch`] → the log.
+//! - In every other role, [`role_check`] asks the other site, and [`roles`] decides what its answer means.
+//!
+//! Both take [`documents`], and send reports about [`usage`]. [`switch`] changes roles for an operator, and [`status`], [`requests`]
+//! and [`repair`] work on every node.
+//!
+//! The two sites **never** share a log or a quorum, and a push at the source never waits for a follower.
+
+mod advance;
+mod backlog;
+mod batch;
+mod compare;
+mod documents;
+mod error;
+mod fetch;
+mod follower;
+mod link;
+pub(crate) mod offer;
+pub(crate) mod offered_documents;
+mod problems;
+pub(crate) mod protocol;
+mod read;
+mod repair;
+mod requests;
+mod role_check;
+mod roles;
+pub(crate) mod saved;
+mod status;
+mod sweep;
+mod switch;
+mod usage;
+mod worker;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flotilla_raft::command::{FollowAction, FollowCommand};
+use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope};
+use flotilla_raft::{Answer, Command, Consensus, DocumentName, Tasks, WholeState as _, level};
+use flotilla_storage::StorageError;
+use uuid::Uuid;
+
+use crate::blobs::Blobs;
+use crate::documents::follow::Follow;
+use crate::documents::in_force::Versioned;
+use crate::peers::supervisor::Supervisor;
+use crate::registry::maintenance::Upkeep;
+use crate::registry::oci::Oci;
+use error::FollowError;
+use link::SiteLink;
+use offer::Offer;
+use protocol::SiteTerms;
+pub(crate) use status::{FollowState, FollowStatus};
+pub(crate) use switch::{OnlyHere, ResumeOptions};
+use worker::SiteWorker;
+
+/// How long a new document, or a take-over, waits for the other site.
+const FIRST_ANSWER_WITHIN: Duration = Duration::from_secs(4);
+
+/// How long to wait until this node has applied its own proposal.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How often a node asks the others what they have heard from other sites.
+const REFRESH_EVERY: Duration = Duration::from_secs(1);
+
+/// The sites that this cluster follows, on one node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Follows {
+    consensus: Consensus,
+    blobs: Blobs,
+    oci: Arc<Oci>,
+    upkeep: Upkeep,
+    supervisor: Supervisor,
+}
+
+/// A `follow` document, and its state once it has taken effect.
+struct Declared {
+    name: DocumentName,
+    follow: Versioned<Follow>,
+    record: Option<FollowRecord>,
+    /// The paths of this site's upstreams among its repositories; `None` until the upgrade to level 8 is complete.
+    caches: Option<FollowScope>,
+}
+
+impl Declared {
+    /// Its record, if that is for the current document and caches.
+    fn in_effect(&self) -> Option<&FollowRecord> {
+        self.record.as_ref().filter(|it| it.document == self.follow.revision && it.standing.caches == self.caches)
+    }
+}
+
+impl Follows {
+    /// Nothing is copied until [`Follows::start`].
+    pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, upkeep: Upkeep) -> Self {
+        let consensus = blobs.consensus().clone();
+        let supervisor = Supervisor::new(consensus.clone(), blobs.peers().clone());
+        Self { consensus, blobs, oci, upkeep, supervisor }
+    }
+
+    /// Starts the task that follows while this node leads, and those of every node.
+    pub(crate) fn start(&self, tasks: &Tasks) {
+        let this = self.clone();
+        self.supervisor.start(tasks, "other sites", move || {
+            Ok(this.declared()?.into_iter().map(|declared| SiteWorker { site: this.clone(), declared }).collect())
+        });
+        tasks.every("contacts with other sites", REFRESH_EVERY, self, |this| async move {
+            if !this.consensus.registry().follows()?.is_empty() {
+                this.upkeep.contacts().refresh().await;
+            }
+            Ok::<_, StorageError>(())
+        });
+        tasks.spawn("repair from other sites", |task| self.clone().keep_repairing(task));
+    }
+
+    /// Knows for which documents the work cannot begin.
+    pub(crate) fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
+    }
+
+    /// Whether this site's own upgrade to the rules of docs/adr/0030 is complete.
+    fn is_upgraded(&self) -> bool {
+        self.consensus.level() >= level::SITES
+    }
+
+    /// Blocks.
+    fn declared(&self) -> Result<Vec<Declared>, StorageError> {
+        let registry = self.consensus.registry();
+        let mut all = Vec::new();
+        for (name, follow) in self.upkeep.documents().follows(registry)? {
+            let caches = if self.is_upgraded() { Some(self.offer(&follow.content).caches()?) } else { None };
+            all.push(Declared { record: registry.follow(&name)?, name, follow, caches });
+        }
+        Ok(all)
+    }
+
+    async fn link(&self, follow: Arc<Follow>) -> Result<SiteLink, FollowError> {
+        let own = self.consensus.registry().cluster_id()?.context("the cluster has no id yet")?;
+        Ok(SiteLink::new(follow, own, self.consensus.level(), &self.blobs.config().secrets_dir).await?)
+    }
+
+    fn offer(&self, follow: &Follow) -> Offer {
+        Offer {
+            registry: self.consensus.registry().clone(),
+            upstreams: self.upkeep.documents().upstreams(),
+            scope: follow.scope.clone(),
+            has_accounts: follow.copies_accounts,
+            level: self.consensus.level(),
+        }
+    }
+
+    /// The command for an action, in the form that all nodes of this site understand.
+    fn command(&self, name: &DocumentName, since: u64, action: FollowAction) -> Command {
+        let action = if self.is_upgraded() { action } else { action.for_level_7() };
+        Command::Follow(Box::new(FollowCommand { name: name.clone(), since, action }))
+    }
+
+    /// Proposes an action, unless the role has changed since the record was read. Returns its revision.
+    async fn act(&self, record: &FollowRecord, action: FollowAction) -> Result<u64, FollowError> {
+        self.propose(self.command(&record.name, record.since, action)).await
+    }
+
+    async fn propose(&self, command: Command) -> Result<u64, FollowError> {
+        self.applied(self.consensus.propose(Uuid::new_v4(), command).await?).await
+    }
+
+    /// Waits until this node has applied a command, and returns its revision.
+    async fn applied(&self, answer: Answer) -> Result<u64, FollowError> {
+        self.consensus.wait_applied(answer.revision, APPLIED_WITHIN).await;
+        Ok(answer.result.map(|_| answer.revision)?)
+    }
+
+    /// Stores what the other site says about itself, if that is new. Without `terms`, it answers by the rules of release 0.14.
+    async fn learn(&self, record: &FollowRecord, terms: Option<&SiteTerms>) -> Result<(), FollowError> {
+        let current = self.reread(record)?;
+        let lead = terms.map(SiteTerms::lead).unwrap_or_default();
+        let mut clusters = terms.map(|terms| terms.clusters.clone()).unwrap_or_default();
+        clusters.truncate(saved::CLUSTERS_MAX);
+        let caches = terms.map(|terms| terms.caches.clone()).unwrap_or_default();
+        let has_new_cache = !current.standing.source_caches.includes(&caches.intersection(&current.scope));
+        let is_other_older = terms.is_none();
+        let has_news = current.role == FollowRole::Following
+            && (lead.is_after(&current.lead()) || clusters != current.standing.clusters || has_new_cache);
+        if current.knows_caches() && (has_news || is_other_older != current.standing.is_other_older) {
+            self.act(record, FollowAction::Learn { lead, clusters, caches, is_other_older }).await?;
+        }
+        Ok(())
+    }
+
+    /// The current record of a worker, unless its role has changed.
+    fn reread(&self, record: &FollowRecord) -> Result<FollowRecord, FollowError> {
+        let current = self.consensus.registry().follow(&record.name)?.filter(|it| it.since == record.since);
+        current.ok_or_else(|| FollowError::Outdated(format!("the state of {} has changed", record.name)))
+    }
+}

@@ -1,0 +1,198 @@
+//! The blocks, accounts and ended secrets that a site offers to another one. Everything here blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_raft::second_site::is_account_document;
+use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
+use flotilla_raft::{DocumentName, Levels, Place, level};
+use flotilla_storage::{Algorithm, Digest, StorageError};
+
+use super::offer::Offer;
+use super::protocol::SourceOrigin;
+use crate::documents::block::Block;
+use crate::documents::readable;
+use crate::documents::revocations::{revocations_name, shown_text};
+use crate::documents::source::{for_another_site, original_source_in, without_source};
+
+/// The kinds of documents that are copied, the most urgent first. Only blocks are copied without `accounts`.
+const KINDS: [&str; 6] = ["block", "revocations", "user", "robot", "issuer", "access"];
+
+impl Offer {
+    /// Whether a document is of a kind that is copied.
+    pub(super) fn copies(&self, name: &DocumentName) -> bool {
+        name.kind() == "block" || (self.has_accounts && KINDS.contains(&name.kind()))
+    }
+
+    /// Sorts the most urgent documents first.
+    pub(super) fn urgency(name: &DocumentName) -> Option<usize> {
+        KINDS.iter().position(|kind| *kind == name.kind())
+    }
+
+    /// The revision at which a copied document last changed, or a secret ended.
+    pub(crate) fn documents_revision(&self) -> Result<u64, StorageError> {
+        let ended = if self.has_accounts { self.registry.kind_revision("revocations")? } else { 0 };
+        Ok(self.registry.kind_revision("block")?.max(ended).max(self.accounts_revision()?))
+    }
+
+    /// The revision at which a copied account or access rule last changed.
+    pub(super) fn accounts_revision(&self) -> Result<u64, StorageError> {
+        let mut last = 0;
+        if self.has_accounts {
+            for kind in ["user", "robot", "issuer", "access"] {
+                last = last.max(self.registry.kind_revision(kind)?);
+            }
+        }
+        Ok(last)
+    }
+
+    /// The text of a document as it is stored.
+    pub(super) fn stored_text(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
+        Ok(self.registry.document_at(name, u64::MAX)?.and_then(|(_, version)| version.text))
+    }
+
+    /// The text of a document for the other site, in a form that it can read.
+    pub(crate) fn text(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
+        self.text_for(name, self.is_current())
+    }
+
+    fn text_for(&self, name: &DocumentName, is_current: bool) -> Result<Option<String>, StorageError> {
+        if !self.copies(name) {
+            return Ok(None);
+        }
+        let mut text = self.stored_text(name)?;
+        if *name == revocations_name() {
+            // Only release 0.14 needs it. Later ones take the records themselves.
+            return if is_current { Ok(None) } else { shown_text(&self.registry, text) };
+        }
+        if self.level < Levels::SUPPORTED.highest {
+            text = text.and_then(|text| Some(readable::at_level(name, &text, self.level)?.text));
+        }
+        // With release 0.14, a run from Git would prune the copy.
+        Ok(text.map(|text| if is_current { for_another_site(name, text) } else { without_source(&text) }))
+    }
+
+    /// The digest of each document, by the current rules or by those of release 0.14.
+    pub(crate) fn digests(&self, is_current: bool) -> Result<BTreeMap<DocumentName, Digest>, StorageError> {
+        let mut digests = BTreeMap::new();
+        // Ended secrets are offered in the document `revocations`, even if none is stored.
+        for name in BTreeSet::from_iter(self.registry.document_names()?.into_iter().chain([revocations_name()])) {
+            if let Some(text) = self.text_for(&name, is_current)? {
+                let digest = if is_current { content_digest(&name, &text) } else { text_digest(&text) };
+                digests.insert(name, digest);
+            }
+        }
+        Ok(digests)
+    }
+
+    /// Where in Git each account is declared, if anywhere.
+    pub(crate) fn sources(&self) -> Result<BTreeMap<DocumentName, String>, StorageError> {
+        let mut sources = BTreeMap::new();
+        for name in
+            self.registry.document_names()?.into_iter().filter(|name| self.has_accounts && is_account_document(name))
+        {
+            if let Some(source) = original_source_in(&name, &self.stored_text(&name)?.unwrap_or_default()) {
+                sources.insert(name, source);
+            }
+        }
+        Ok(sources)
+    }
+
+    /// Where the last change of each block was first made, including the lifted ones. Hooks number the blocks of one revision by
+    /// their names.
+    pub(crate) fn origins(&self) -> Result<BTreeMap<DocumentName, SourceOrigin>, StorageError> {
+        let site = self.registry.cluster_id()?.unwrap_or_default();
+        let mut counts = BTreeMap::<u64, u32>::new();
+        let mut origins = BTreeMap::new();
+        for name in self.registry.document_names()?.into_iter().filter(|name| name.kind() == "block") {
+            let mut before = None;
+            while let Some((revision, version)) = self.registry.document_version(&name, before)? {
+                let count = counts.entry(revision).or_default();
+                let place = Place { revision, number: *count };
+                *count += 1;
+                if before.is_none() {
+                    let origin = SourceOrigin::new(site, place, &version.actor, version.time_ms, version.provenance);
+                    origins.insert(name.clone(), origin);
+                }
+                before = Some(revision);
+            }
+        }
+        Ok(origins)
+    }
+
+    /// Whether the history of a document has a version with this digest.
+    pub(crate) fn has_had_document(&self, name: &DocumentName, digest: Digest) -> Result<bool, StorageError> {
+        let mut before = None;
+        while self.copies(name)
+            && let Some((revision, version)) = self.registry.document_version(name, before)?
+        {
+            if version.text.is_some_and(|text| content_digest(name, &text) == digest) {
+                return Ok(true);
+            }
+            before = Some(revision);
+        }
+        Ok(false)
+    }
+
+    /// Whether this site has stopped everything that a block of the other one stops, at the time when that was made or later.
+    pub(super) fn has_stopped(&self, name: &DocumentName, block: &Block, made_ms: u64) -> Result<bool, StorageError> {
+        let mut before = None;
+        while let Some((revision, version)) = self.registry.document_version(name, before)? {
+            if version.text.is_some_and(|text| Block::parse(&text).is_ok_and(|own| own.stops_all_of(block))) {
+                return Ok(true);
+            }
+            if version.provenance.time_ms(version.time_ms) < made_ms {
+                break;
+            }
+            before = Some(revision);
+        }
+        Ok(false)
+    }
+
+    /// Records of ended secrets, without those that still work here. Earlier releases and backups have left some of these.
+    pub(crate) fn ended(&self, records: Vec<(String, EndedRecord)>) -> Result<EndedRecords, StorageError> {
+        let disabled = self.registry.disabled_secrets()?;
+        let mut offered = EndedRecords::new();
+        for (account, record) in records {
+            let mut fingerprints = Vec::new();
+            for fingerprint in record.fingerprints {
+                if !self.works_although_ended(fingerprint, &disabled)? {
+                    fingerprints.push(fingerprint);
+                }
+            }
+            offered.insert(account, EndedRecord { fingerprints, ..record });
+        }
+        Ok(offered)
+    }
+
+    fn works_although_ended(
+        &self,
+        fingerprint: Fingerprint,
+        disabled: &BTreeSet<Fingerprint>,
+    ) -> Result<bool, StorageError> {
+        let Some(holder) = self.registry.holders(fingerprint, 1)?.pop() else { return Ok(false) };
+        let mut secrets = self.registry.held_by(&holder)?;
+        secrets
+            .retain(|secret| [secret.plain, secret.named].contains(&fingerprint) && !disabled.contains(&secret.named));
+        Ok(!secrets.is_empty() && self.registry.has_ended(fingerprint)?)
+    }
+
+    /// Whether both sites have completed the upgrade to the rules of docs/adr/0030.
+    pub(crate) fn is_current(&self) -> bool {
+        self.level >= level::SITES
+    }
+}
+
+/// The digest of what a document means. Its source in Git does not count, and neither do the former tags of a block, which each
+/// site completes for itself.
+pub(crate) fn content_digest(name: &DocumentName, text: &str) -> Digest {
+    if name.kind() == "block"
+        && let Ok(block) = Block::parse(text)
+    {
+        return text_digest(&block.without_former_tags().text());
+    }
+    text_digest(&without_source(text))
+}
+
+fn text_digest(text: &str) -> Digest {
+    Digest::of(Algorithm::Sha256, text.trim().as_bytes())
+}

@@ -1,0 +1,148 @@
+//! The problems of `follow` documents.
+
+use std::time::Duration;
+
+use flotilla_raft::WholeState as _;
+use flotilla_raft::second_site::{FollowRecord, FollowRole};
+use flotilla_storage::StorageError;
+
+use super::Follows;
+use super::role_check::BOTH_LEAD;
+use super::status::{FollowState, FollowStatus};
+use crate::process::problems::{Problem, ProblemKind};
+use crate::values::timestamp::duration;
+
+/// From which lag on a failure is a problem, and from which a follower is too slow, in seconds.
+const FAILS_AFTER: u64 = 10;
+const LAGS_AFTER: u64 = 5 * 60;
+
+/// From which difference on the clocks of two sites are a problem, in milliseconds. A slow answer also looks like one.
+const CLOCKS_DIFFER_MS: u64 = 60_000;
+
+impl Follows {
+    /// The problems of all documents. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
+        let mut problems = Vec::new();
+        for record in self.consensus.registry().follows()?.iter().filter(|it| it.role != FollowRole::Released) {
+            problems.extend(of_role(&self.status(record)?, &record.role));
+            problems.extend(self.warnings(record));
+        }
+        for declared in self.declared()? {
+            let name = &declared.name;
+            if declared.record.is_some() && self.supervisor.failure(name).is_none() {
+                continue;
+            }
+            let status = self.status_of_document(&declared)?;
+            if status.lag_seconds < FAILS_AFTER {
+                continue;
+            }
+            let reason = status.error.as_deref().unwrap_or("it has not taken effect");
+            let remedy = "Fix the cause, or correct the document. The leader keeps trying";
+            let problem =
+                Problem::new(ProblemKind::FollowBehind, name.name(), format!("{name} cannot run: {reason}"), remedy);
+            // This is why it is behind.
+            problems.retain(|other| other.key() != problem.key());
+            problems.push(problem);
+        }
+        Ok(problems)
+    }
+
+    /// What does not keep a document from working, but may surprise its operator.
+    fn warnings(&self, record: &FollowRecord) -> Vec<Problem> {
+        let name = &record.name;
+        let mut found = Vec::new();
+        if record.standing.is_other_older {
+            let message =
+                format!("the rules of release 0.14 apply to {name}, because the other site has not been upgraded");
+            let remedy = "Upgrade that site, and run `flotilla cluster upgrade` there";
+            found.push(Problem::new(ProblemKind::UpgradeWaiting, name, message, remedy));
+        }
+        if record.role != FollowRole::Following {
+            return found;
+        }
+        if let Some(repository) = &record.standing.left_out {
+            let message = format!("{name} does not copy the images of {repository}, because that is a cache here");
+            let remedy = "Give the upstream another path, or narrow `repositories` and run `flotilla follow resume`";
+            found.push(Problem::new(ProblemKind::DocumentIneffective, name, message, remedy));
+        }
+        let Some(contact) = self.contact(record).map(|heard| heard.contact) else { return found };
+        if contact.is_account_circle {
+            let message = format!(
+                "accounts cannot be changed, because {name} copies them from a site that copies them from here"
+            );
+            let remedy = "Set `accounts: true` in only one `follow` document at each site";
+            found.push(Problem::new(ProblemKind::FollowStopped, name.name(), message, remedy).degrading());
+        }
+        for document in &contact.unreadable {
+            let message = format!("{name} has left out the parts of {document} that this release cannot read");
+            found.push(Problem::new(ProblemKind::DocumentIneffective, document, message, "Upgrade this site"));
+        }
+        let difference_ms = contact.clock_ahead_ms.unsigned_abs();
+        if difference_ms >= CLOCKS_DIFFER_MS {
+            let direction = if contact.clock_ahead_ms > 0 { "ahead" } else { "behind" };
+            // In whole minutes, so that the text stays the same.
+            let difference = duration(Duration::from_secs((difference_ms + 30_000) / 60_000 * 60));
+            let message = format!("the clock of the source of {name} is {difference} {direction}");
+            let remedy =
+                "Synchronize the clocks of both sites. After a switch, retention could take new pushes for old ones";
+            found.push(Problem::new(ProblemKind::ClockDiffers, name, message, remedy));
+        }
+        found
+    }
+}
+
+/// The problem if a document does not do what its role is for. Unless it is only behind, that changes the verdict.
+fn of_role(status: &FollowStatus, role: &FollowRole) -> Option<Problem> {
+    let name = &status.name;
+    let reason = status.error.as_deref().unwrap_or_default();
+    let stopped = |what: String, remedy: &str| {
+        Problem::new(ProblemKind::FollowStopped, name, format!("follow/{name} {what}"), remedy).degrading()
+    };
+    let behind = |what: &str, remedy: &str| {
+        Problem::new(ProblemKind::FollowBehind, name, format!("follow/{name} {what}"), remedy)
+    };
+    Some(match (status.state, role) {
+        (_, FollowRole::Stopped(_) | FollowRole::Superseded { .. } | FollowRole::Joining(Some(_))) => stopped(
+            format!("has stopped: {reason}"),
+            &format!(
+                "`flotilla follow resume {name}` names what only this site has, and asks. If this site is to lead, run \
+                 `flotilla follow take-over {name}`"
+            ),
+        ),
+        (FollowState::Stopped, _) => stopped(
+            format!("has stopped: {reason}"),
+            "Correct that, for example in the credentials, the access rules at the source or `repositories`. It then continues",
+        ),
+        (FollowState::Leading, _) if reason == BOTH_LEAD => stopped(
+            format!("copies nothing: {reason}"),
+            "See `flotilla follow status` at the site that is to follow. It needs a working document for this one, and then \
+             `flotilla follow resume`. If it is no longer needed, delete this document",
+        ),
+        (FollowState::Leading, _) if status.error.is_some() => stopped(
+            format!("would not notice if the other site had taken over: {reason}"),
+            "Correct the credentials, or the access rules there. If that site is no longer needed, delete this document",
+        ),
+        _ if status.lag_seconds < FAILS_AFTER => return None,
+        (FollowState::HandingOver, _) if status.error.is_some() => {
+            stopped(format!("has paused pushes: {reason}"), "A take-over at this site loses none of its images")
+        }
+        (FollowState::HandingOver, _) => stopped(
+            "has paused pushes, but the other site has not taken over".to_owned(),
+            &format!(
+                "It continues once the sites reach each other. To take pushes here again, run `flotilla follow take-over {name}`"
+            ),
+        ),
+        _ if status.error.is_some() => behind(
+            &format!("cannot continue: {reason}"),
+            "It keeps trying. If the other site is lost, or this one is full, see docs/site-loss.md",
+        ),
+        _ if status.lag_seconds < LAGS_AFTER => return None,
+        _ => behind(
+            "is more than five minutes behind",
+            "`flotilla follow status` shows how much is left. If that does not shrink, raise `rate`, or follow fewer repositories",
+        ),
+    })
+}

@@ -1,0 +1,476 @@
+//! What a follower asks its source, and what that answers. The sites may run different releases, so fields are only ever added.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::command::{FollowAction, FollowStart};
+use flotilla_raft::second_site::{FollowScope, HistoryMark, Lead, Mirrored, SourcePosition};
+use flotilla_raft::secrets::EndedRecords;
+use flotilla_raft::{
+    ChangeNotes, CopyOrigin, DocumentName, OriginalChange, Place, Provenance, RepositoryName, Tag, TagPush, actor,
+};
+use flotilla_storage::{Algorithm, Digest};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use uuid::Uuid;
+
+use crate::documents::former_tag::FormerTag;
+
+/// What a follower is told if its source waits for it in turn.
+pub(crate) const NOBODY_LEADS: &str =
+    "neither site leads, because each waits for the other: run `flotilla follow take-over` at the one that is to lead";
+
+/// What a follower is told if its source waits for a person.
+pub(super) const SOURCE_HAS_STOPPED: &str = "the other site has stopped, and takes no pushes: see `flotilla follow status` there. \
+    If no site leads, run `flotilla follow take-over` at the one that is to; if a third one does, point `urls` at it";
+
+/// What every request of a follower says.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct FollowerQuery {
+    /// The id of the follower's cluster
+    #[param(value_type = String)]
+    pub(crate) follower: Uuid,
+    /// The followed repositories, separated by commas
+    pub(crate) repositories: String,
+    /// Whether it copies the accounts
+    pub(crate) accounts: bool,
+    /// The id that this cluster must have
+    #[param(value_type = Option<String>)]
+    pub(crate) source: Option<Uuid>,
+    /// From a position, which must be part of this cluster's history
+    pub(crate) revision: Option<u64>,
+    /// From the same position
+    pub(crate) changed_ms: Option<u64>,
+    /// The level of the follower's state. Without it, or below 8, the rules of release 0.14 apply
+    pub(crate) level: Option<u32>,
+    /// From the last `mark` that the follower has seen, which must be part of this cluster's history
+    pub(crate) known_revision: Option<u64>,
+    /// From the same mark
+    pub(crate) known_ms: Option<u64>,
+    /// From the same mark
+    pub(crate) known_era: Option<u64>,
+    /// The follower's lag in seconds. A site that only asks who leads leaves it out
+    pub(crate) lag: Option<u64>,
+    /// The revision that the follower's tags equal
+    pub(crate) reached: Option<u64>,
+    /// The `documents` of the last response whose blocks the follower has
+    pub(crate) documents: Option<u64>,
+    /// The `asked` of the last response that the follower has sent a report for
+    pub(crate) reported: Option<u64>,
+}
+
+impl FollowerQuery {
+    pub(crate) fn position(&self) -> Option<SourcePosition> {
+        Some(SourcePosition { revision: self.revision?, changed_ms: self.changed_ms.unwrap_or_default() })
+    }
+
+    pub(crate) fn known(&self) -> Option<HistoryMark> {
+        let position = SourcePosition { revision: self.known_revision?, changed_ms: self.known_ms.unwrap_or_default() };
+        Some(HistoryMark { position, era: self.known_era.unwrap_or_default() })
+    }
+}
+
+/// A site, and what it is to the one that asks.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SiteInfo {
+    #[schema(value_type = String)]
+    pub(crate) cluster: Uuid,
+    /// Its current `revision`, confirmed by a majority, and the time of its last change, `changed_ms`.
+    #[schema(value_type = Object)]
+    pub(crate) position: SourcePosition,
+    /// Whether it follows the asking site for any of the repositories.
+    pub(crate) follows_you: bool,
+    /// Whether it follows, or has followed, that site for exactly these.
+    pub(crate) has_same_repositories: bool,
+    /// The revision of that site which its tags equal, or did when it took over.
+    pub(crate) reached: Option<u64>,
+    /// Its own position when it took over.
+    #[schema(value_type = Option<Object>)]
+    pub(crate) took_over_at: Option<SourcePosition>,
+    /// Missing by the rules of release 0.14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) terms: Option<SiteTerms>,
+}
+
+impl SiteInfo {
+    /// Whether it follows the site with this id, or is that site itself.
+    pub(super) fn is_circle(&self, own: Uuid) -> bool {
+        self.follows_you || self.cluster == own
+    }
+
+    /// Whether it takes pushes for the repositories beside the site with this id.
+    pub(super) fn takes_pushes(&self, own: Uuid) -> bool {
+        !self.is_circle(own)
+            && self.claims().iter().all(|claim| matches!(claim.role, ClaimedRole::Leads | ClaimedRole::Joins))
+    }
+
+    pub(super) fn claims(&self) -> &[Claim] {
+        self.terms.as_ref().map_or(&[], |terms| &terms.claims)
+    }
+
+    /// The latest lead that it knows.
+    pub(super) fn lead(&self) -> Lead {
+        self.terms.as_ref().map(SiteTerms::lead).unwrap_or_default()
+    }
+
+    /// The paths of its upstreams among the repositories.
+    pub(super) fn caches(&self) -> FollowScope {
+        self.terms.as_ref().map(|terms| terms.caches.clone()).unwrap_or_default()
+    }
+
+    /// The action that begins to follow it.
+    pub(super) fn begin(&self, start: FollowStart) -> FollowAction {
+        let known = self.terms.as_ref().map(|terms| terms.mark);
+        FollowAction::Begin { source: self.cluster, lead: self.lead(), caches: self.caches(), known, start }
+    }
+}
+
+/// What a site says about itself once the upgrade to release 0.15 is complete at both.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SiteTerms {
+    /// Its own `follow` documents for any of the repositories.
+    pub(crate) claims: Vec<Claim>,
+    /// The current point in its history: a `position`, and an `era`.
+    #[schema(value_type = Object)]
+    pub(crate) mark: HistoryMark,
+    /// Whether it has proof that the position or the mark in the request is part of its history.
+    pub(crate) has_your_history: bool,
+    /// The paths of its upstreams among the repositories. It does not offer what is below them.
+    #[schema(value_type = Vec<String>)]
+    pub(crate) caches: FollowScope,
+    /// The names of the Kubernetes clusters that report to it.
+    pub(crate) clusters: Vec<String>,
+    /// Whether it copies the accounts of the site that asks.
+    pub(crate) copies_your_accounts: bool,
+    /// The revision at which a copied document last changed.
+    pub(crate) documents: u64,
+    /// The revision at which it last asked its followers for a report.
+    pub(crate) asked: u64,
+    /// Revisions at which it has only followed another site itself.
+    pub(crate) bookkeeping: Vec<u64>,
+}
+
+impl SiteTerms {
+    /// The latest lead that the site knows.
+    pub(super) fn lead(&self) -> Lead {
+        self.claims.iter().map(|claim| claim.lead.clone()).reduce(Lead::later).unwrap_or_default()
+    }
+
+    /// Whether the site waits for a person, and meanwhile neither takes pushes for these repositories nor copies them.
+    pub(super) fn has_stopped(&self, scope: &FollowScope) -> bool {
+        self.claims.iter().any(|claim| match claim.role {
+            ClaimedRole::Superseded => true,
+            ClaimedRole::Stopped => claim.scope.includes(scope),
+            _ => false,
+        })
+    }
+
+    /// Whether the site follows the asking one, or has stopped doing so, or has given way to it.
+    pub(crate) fn waits_for_you(&self) -> bool {
+        self.claims.iter().any(|claim| {
+            claim.is_about_you
+                && matches!(claim.role, ClaimedRole::Follows | ClaimedRole::Stopped | ClaimedRole::Superseded)
+        })
+    }
+}
+
+/// What a site does with some repositories.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Claim {
+    #[schema(value_type = Vec<String>)]
+    pub(crate) scope: FollowScope,
+    pub(crate) role: ClaimedRole,
+    /// The latest lead that it has had or has followed: `number`, `is_take_over`, `time_ms`, `site` and `by`.
+    #[schema(value_type = Object)]
+    pub(crate) lead: Lead,
+    /// Whether the other site of this document is the one that asks.
+    pub(crate) is_about_you: bool,
+}
+
+/// The role in a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ClaimedRole {
+    Leads,
+    /// It takes pushes, and has never followed.
+    Joins,
+    Follows,
+    HandsOver,
+    Superseded,
+    /// This also stands for the roles of later releases.
+    #[serde(other)]
+    Stopped,
+}
+
+/// The changes after a position.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceChanges {
+    /// Whole revisions, in order.
+    pub(crate) revisions: Vec<SourceRevision>,
+    /// Up to where they are complete.
+    #[schema(value_type = Object)]
+    pub(crate) position: SourcePosition,
+    /// The revision at which a copied document last changed.
+    pub(crate) documents: u64,
+    /// The time at the source, in milliseconds since the Unix epoch.
+    pub(crate) now_ms: u64,
+    /// Whether these are the last, and the follower is to take over.
+    pub(crate) hands_over: bool,
+    /// Missing by the rules of release 0.14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) terms: Option<SiteTerms>,
+}
+
+impl SourceChanges {
+    /// Whether nothing has happened after a position, except that the source has stored how far it has followed another site.
+    pub(super) fn is_only_bookkeeping(&self, after: SourcePosition) -> bool {
+        let Some(terms) = &self.terms else { return false };
+        let mut revisions = after.revision.saturating_add(1)..=self.position.revision;
+        self.revisions.is_empty()
+            && !self.hands_over
+            && self.position.changed_ms == after.changed_ms
+            && revisions.all(|revision| terms.bookkeeping.contains(&revision))
+    }
+}
+
+/// Changes that were made together.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceRevision {
+    #[schema(value_type = Object)]
+    pub(crate) position: SourcePosition,
+    pub(crate) entries: Vec<SourceEntry>,
+}
+
+/// A page of all manifests and tags.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceInventory {
+    /// By repository, and then manifests before tags. Empty after the last.
+    pub(crate) entries: Vec<SourceEntry>,
+}
+
+/// A manifest or a tag.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceEntry {
+    #[schema(value_type = String)]
+    pub(crate) repository: RepositoryName,
+    /// Null for a manifest.
+    #[schema(value_type = Option<String>)]
+    pub(crate) tag: Option<Tag>,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+    pub(crate) is_deleted: bool,
+    /// The revision at which it became this.
+    pub(crate) revision: u64,
+    /// For a tag: `time_ms`, `revision` and `actor` of its last push.
+    #[schema(value_type = Option<Object>)]
+    pub(crate) push: Option<TagPush>,
+    /// For a manifest: its size, and its share of the size of its blobs.
+    pub(crate) bytes: u64,
+    /// Whether it is no manifest, but a blob that has arrived after the manifest that names it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_blob: bool,
+    /// Where the change was first made; missing in an inventory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<SourceOrigin>,
+    /// If it is part of the deletion of its repository: a number that all parts share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) deletion: Option<u64>,
+}
+
+/// Where a change was first made.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceOrigin {
+    /// The id of that cluster.
+    #[schema(value_type = String)]
+    pub(crate) site: Uuid,
+    /// The `revision` of the change there, and its `number` within that.
+    #[schema(value_type = Object)]
+    pub(crate) place: Place,
+    /// The account; empty without a login.
+    pub(crate) actor: String,
+    /// Its time, in milliseconds since the Unix epoch.
+    pub(crate) time_ms: u64,
+    /// Whether the source has made it when it began to follow another site itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_first_comparison: bool,
+}
+
+impl SourceOrigin {
+    /// The origin of a change that the cluster `site` has recorded like this.
+    pub(super) fn new(site: Uuid, place: Place, actor: &str, time_ms: u64, provenance: Provenance) -> Self {
+        let original = match provenance {
+            Provenance::Copied(original) => original,
+            Provenance::Own | Provenance::Compared | Provenance::FirstComparison => {
+                OriginalChange { site, place, time_ms }
+            }
+        };
+        Self {
+            site: original.site,
+            place: original.place,
+            actor: actor::original(actor).to_owned(),
+            time_ms: original.time_ms,
+            is_first_comparison: provenance == Provenance::FirstComparison,
+        }
+    }
+
+    /// What the follower records for its copy.
+    pub(super) fn copy(&self, deletion: Option<u64>) -> CopyOrigin {
+        let original = OriginalChange { site: self.site, place: self.place, time_ms: self.time_ms };
+        let provenance =
+            if self.is_first_comparison { Provenance::FirstComparison } else { Provenance::Copied(original) };
+        // The source is trusted with its images, but not to fill rows here.
+        let actor = self.actor.chars().take(ACTOR_MAX).collect();
+        CopyOrigin { actor: Some(actor), notes: ChangeNotes { provenance, deletion } }
+    }
+}
+
+/// The longest name of an account that is copied with a change, in characters.
+const ACTOR_MAX: usize = 400;
+
+/// What an entry is about, in the order of an inventory: a repository, and a tag or else a digest.
+pub(crate) type EntryKey = (RepositoryName, Option<Tag>, Option<Digest>);
+
+impl SourceEntry {
+    /// The entry of a manifest that exists since a revision.
+    pub(super) fn new(repository: RepositoryName, digest: Digest, revision: u64) -> Self {
+        Self {
+            repository,
+            tag: None,
+            digest,
+            is_deleted: false,
+            revision,
+            push: None,
+            bytes: 0,
+            is_blob: false,
+            origin: None,
+            deletion: None,
+        }
+    }
+
+    /// The key of the manifest that it is, or that it points at.
+    pub(super) fn manifest_key(&self) -> EntryKey {
+        (self.repository.clone(), None, Some(self.digest))
+    }
+
+    /// What the follower records for its copy; `None` if the source has not said where the change was made.
+    pub(super) fn origin(&self) -> Option<CopyOrigin> {
+        self.origin.as_ref().map(|origin| origin.copy(self.deletion))
+    }
+
+    pub(crate) fn key(&self) -> EntryKey {
+        (self.repository.clone(), self.tag.clone(), self.tag.is_none().then_some(self.digest))
+    }
+
+    /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+    pub(super) fn name(&self) -> String {
+        self.tag
+            .as_ref()
+            .map_or_else(|| format!("{}@{}", self.repository, self.digest), |tag| format!("{}:{tag}", self.repository))
+    }
+
+    /// The change that makes it so here.
+    pub(super) fn change(&self) -> Mirrored {
+        let push = self.push.clone().unwrap_or(TagPush { time_ms: 0, revision: self.revision, actor: String::new() });
+        match &self.tag {
+            Some(tag) => Mirrored::Tag(tag.clone(), (!self.is_deleted).then_some((self.digest, push))),
+            None => Mirrored::Manifest(self.digest, !self.is_deleted),
+        }
+    }
+}
+
+/// A hash of [`SourceEntry::name`] that is the same on all nodes.
+pub(super) fn name_hash(name: &str) -> u64 {
+    Digest::of(Algorithm::Sha256, name.as_bytes())
+        .as_bytes()
+        .first_chunk()
+        .map_or(0, |first| u64::from_be_bytes(*first))
+}
+
+/// A manifest, and the parts of it that the source has.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceManifest {
+    pub(crate) media_type: String,
+    /// Its bytes in Base64.
+    pub(crate) content: String,
+    /// When it was pushed, in milliseconds since the Unix epoch.
+    pub(crate) time_ms: u64,
+    /// Its blobs, with their sizes in bytes.
+    #[schema(value_type = BTreeMap<String, u64>)]
+    pub(crate) blobs: BTreeMap<Digest, u64>,
+    /// The manifests that it lists.
+    #[schema(value_type = Vec<String>)]
+    pub(crate) children: Vec<Digest>,
+    /// Whether it names more than these.
+    pub(crate) is_partial: bool,
+}
+
+/// The documents that a follower copies. By the rules of release 0.14, there are only `digests` and `texts`.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceDocuments {
+    /// The digest of each one's content. If texts were asked for, only of those.
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub(crate) digests: BTreeMap<DocumentName, Digest>,
+    /// The texts that were asked for, as far as they exist.
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub(crate) texts: BTreeMap<DocumentName, String>,
+    /// For the blocks among the texts: the tags that have named their images, and no longer do.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    pub(crate) former_tags: BTreeMap<DocumentName, Vec<FormerTag>>,
+    /// Where in Git each account is declared.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub(crate) sources: BTreeMap<DocumentName, String>,
+    /// The last change of each block, including the lifted ones.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, SourceOrigin>)]
+    pub(crate) origins: BTreeMap<DocumentName, SourceOrigin>,
+    /// The revision at which a secret last ended.
+    #[serde(default)]
+    pub(crate) ended: u64,
+    /// A point in the history of the source that is no earlier than these documents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub(crate) known: Option<HistoryMark>,
+}
+
+/// The most texts in one response.
+pub(crate) const TEXTS_MAX: usize = 20;
+
+/// What has ended for some accounts.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceEnded {
+    /// By name, each with `revoked_ms` and `fingerprints`. A page without any is the last.
+    #[schema(value_type = BTreeMap<String, Object>)]
+    pub(crate) accounts: EndedRecords,
+}
+
+/// Things that a follower has, and that its source may once have had.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FormerItems {
+    pub(crate) images: Vec<FormerImage>,
+    /// Each as its name, and the digest of its content.
+    #[schema(value_type = Vec<Vec<String>>)]
+    pub(crate) documents: Vec<(DocumentName, Digest)>,
+}
+
+/// A manifest or a tag of a follower.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FormerImage {
+    #[schema(value_type = String)]
+    pub(crate) repository: RepositoryName,
+    /// Null for a manifest.
+    #[schema(value_type = Option<String>)]
+    pub(crate) tag: Option<Tag>,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+    /// When the follower got the manifest, in milliseconds since the Unix epoch.
+    pub(crate) time_ms: u64,
+}
+
+/// Whether the source has had each of these things, in their order. For an image, it must have had it first.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FormerAnswers {
+    pub(crate) images: Vec<bool>,
+    pub(crate) documents: Vec<bool>,
+}

@@ -1,0 +1,115 @@
+//! Fetches a blob from another site when no node of this one has it any more.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use flotilla_raft::{Registry, RepositoryName, Task, WholeState as _};
+use flotilla_storage::{Digest, StorageError};
+use reqwest::Response;
+use tokio::time::{Instant, sleep};
+
+use super::error::FollowError;
+use super::link::{SiteLink, interrupted};
+use super::{Declared, Follows};
+use crate::blobs::StagingWriter;
+use crate::process::blocking::blocking;
+use crate::registry::maintenance::Rate;
+
+/// How often a node looks for such blobs, and the pause before it asks for the same one again.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// How many blobs are asked for in one round.
+const AT_A_TIME: usize = 20;
+
+/// How many repositories are read at a time.
+const PAGE: usize = 1000;
+
+/// The most repositories that are named when the other site is asked for one blob.
+const HOLDERS_MAX: usize = 3;
+
+impl Follows {
+    /// Runs on every node, until it is told to stop.
+    pub(super) async fn keep_repairing(self, task: Task) {
+        let mut failed = HashMap::<Digest, Instant>::new();
+        loop {
+            task.succeeded();
+            sleep(LOOK_EVERY).await;
+            failed.retain(|_, at| at.elapsed() < PAUSE);
+            for (digest, size) in self.blobs.tally().lost(AT_A_TIME, |digest| failed.contains_key(digest)) {
+                if let Err(error) = self.repair(digest, size).await {
+                    tracing::debug!(%digest, %error, "cannot fetch a lost blob from another site");
+                    failed.insert(digest, Instant::now());
+                }
+            }
+        }
+    }
+
+    async fn repair(&self, digest: Digest, size: u64) -> Result<(), FollowError> {
+        let this = self.clone();
+        let mut result = Err(FollowError::Temporary("no other site has its repositories".to_owned()));
+        for Declared { follow, .. } in blocking(move || this.declared()).await?? {
+            let registry = self.consensus.registry().clone();
+            let document = follow.content.clone();
+            let found = blocking(move || holders(&registry, |name| document.scope.covers(name.as_str()), digest));
+            for repository in found.await?? {
+                let link = self.link(follow.content.clone()).await?;
+                result = self.fetch_lost(&link, &repository, digest, size).await;
+                if result.is_ok() {
+                    tracing::info!(%digest, follow = link.follow.name, "fetched a lost blob from another site");
+                    return result;
+                }
+            }
+        }
+        result
+    }
+
+    async fn fetch_lost(
+        &self,
+        link: &SiteLink,
+        repository: &RepositoryName,
+        digest: Digest,
+        size: u64,
+    ) -> Result<(), FollowError> {
+        let is_blob = self.consensus.registry().link(repository, &digest)?.is_some();
+        let mut response: Response =
+            if is_blob { link.blob(repository, &digest, 0).await? } else { link.manifest(repository, &digest).await? };
+        let disk = self.blobs.disk().clone();
+        let staging = blocking(move || disk.require_within_limit(size).and_then(|()| disk.stage())).await??;
+        let mut writer = StagingWriter::new(staging);
+        let rate = link.follow.rate.map(Rate::new);
+        while writer.len() <= size
+            && let Some(piece) = response.chunk().await.map_err(interrupted)?
+        {
+            if let Some(rate) = &rate {
+                rate.wait(piece.len()).await;
+            }
+            writer.write(piece).await?;
+        }
+        writer.seal(digest).await?;
+        self.blobs.tally().stored(&digest);
+        Ok(())
+    }
+}
+
+/// Some of the wanted repositories that hold a digest. Blocks.
+fn holders(
+    registry: &Registry,
+    is_wanted: impl Fn(&RepositoryName) -> bool,
+    digest: Digest,
+) -> Result<Vec<RepositoryName>, StorageError> {
+    let mut found = Vec::new();
+    let mut page = registry.repositories(None, PAGE)?;
+    while let Some(last) = page.last().cloned() {
+        for repository in page.into_iter().filter(&is_wanted) {
+            if registry.link(&repository, &digest)?.is_some() || registry.manifest(&repository, &digest)?.is_some() {
+                found.push(repository);
+            }
+            if found.len() == HOLDERS_MAX {
+                return Ok(found);
+            }
+        }
+        page = registry.repositories(Some(last.as_str()), PAGE)?;
+    }
+    Ok(found)
+}

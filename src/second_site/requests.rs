@@ -1,0 +1,132 @@
+//! What clients are told about followed repositories.
+
+use actix_web::ResponseError as _;
+use actix_web::http::header::WARNING;
+use actix_web::http::{Method, StatusCode};
+use flotilla_raft::command::FollowAction;
+use flotilla_raft::second_site::{FollowRecord, FollowRole, is_account_document};
+use flotilla_raft::{DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
+use flotilla_storage::StorageError;
+use uuid::Uuid;
+
+use super::Follows;
+use super::protocol::name_hash;
+use crate::http::checked;
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::route::Route;
+
+/// A request that reads from a followed repository.
+pub(crate) struct FollowedRead {
+    /// From before the lookup, so that an image that arrives in between still counts as on its way.
+    record: FollowRecord,
+    /// The name of the image, if it asks for one.
+    image: Option<String>,
+}
+
+impl Follows {
+    fn record_of(&self, repository: &RepositoryName) -> Result<Option<FollowRecord>, StorageError> {
+        let registry = self.consensus.registry();
+        let Some(record) = registry.follows()?.into_iter().find(|record| record.is_read_only(repository)) else {
+            return Ok(None);
+        };
+        // A record of level 7 does not name the caches.
+        let is_followed =
+            record.knows_caches() || self.upkeep.documents().upstreams().of(registry, repository)?.is_none();
+        Ok(is_followed.then_some(record))
+    }
+
+    /// Refuses a change before its blobs are sent. Apply decides in any case.
+    ///
+    /// # Errors
+    /// 403 if the repository follows another site, 503 during a hand-over.
+    pub(crate) fn check_change(&self, repository: &RepositoryName) -> Result<(), HttpError> {
+        self.record_of(repository)?
+            .and_then(|record| record.refusal(repository))
+            .map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+
+    /// Erases what the source has deleted from a followed repository. Returns the revision; `None` if it is not followed.
+    ///
+    /// # Errors
+    /// 403 if the source has deleted nothing there, a block keeps it, or the `account` may be a copy; 503 without a quorum.
+    pub(crate) async fn erase_history(
+        &self,
+        repository: &RepositoryName,
+        account: &str,
+    ) -> Result<Option<u64>, HttpError> {
+        self.consensus.read_barrier().await?;
+        let Some(record) = self.record_of(repository)?.filter(FollowRecord::knows_caches) else { return Ok(None) };
+        let this = self.clone();
+        let copies = blocking_http(move || this.copies()).await?;
+        // After a restore or a switch, it is not known which accounts are copies until the source has listed them.
+        let are_unknown = record.standing.copies_accounts && !copies.keys().any(is_account_document);
+        if let Some(document) = document_of(account)
+            && (are_unknown || copies.contains_key(&document))
+        {
+            let (verb, other) = if are_unknown { ("may be", "") } else { ("is", "an administrator of this site, or ") };
+            let message = format!(
+                "{account} {verb} an account of the other site, and one login must not erase both: use {other}the cluster secret"
+            );
+            return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        }
+        loop {
+            let command = self.command(&record.name, record.since, FollowAction::Erase(repository.clone()));
+            let answer = self.consensus.propose(Uuid::new_v4(), command).await?;
+            if answer.result? != Outcome::Unfinished {
+                return Ok(Some(answer.revision));
+            }
+        }
+    }
+
+    /// Checks a request of the Distribution API. Returns what [`Follows::explain`] needs if it reads from a followed repository.
+    ///
+    /// # Errors
+    /// Those of [`Follows::check_change`].
+    pub(crate) fn check_request(&self, route: &Route, method: &Method) -> Result<Option<Box<FollowedRead>>, HttpError> {
+        let Some(repository) = route.repository() else { return Ok(None) };
+        if !method.is_safe() {
+            return self.check_change(repository).map(|()| None);
+        }
+        let Some(record) = self.record_of(repository)?.filter(|record| record.role != FollowRole::HandingOver) else {
+            return Ok(None);
+        };
+        let image = match route {
+            Route::Manifest(_, reference) => match reference.parse::<Tag>() {
+                // Clients probe for these, and give up on anything but 404.
+                Ok(tag) => tag.companion_of().is_none().then(|| format!("{repository}:{tag}")),
+                Err(_) => Some(format!("{repository}@{reference}")),
+            },
+            _ => None,
+        };
+        Ok(Some(Box::new(FollowedRead { record, image })))
+    }
+
+    /// Turns a 404 into a 503 if the image is on its way, and otherwise adds a warning if the follower is behind.
+    pub(crate) fn explain(&self, read: &FollowedRead, error: HttpError) -> HttpError {
+        let FollowedRead { record, image } = read;
+        let is_missing = error.status_code() == StatusCode::NOT_FOUND;
+        let Some(status) = self.status(record).ok().filter(|status| is_missing && status.is_behind) else {
+            return error;
+        };
+        if let Some(image) = image.as_ref().filter(|_| record.role == FollowRole::Following) {
+            let (coming, wanted) =
+                (self.consensus.registry().follow_coming(&record.name).unwrap_or_default(), name_hash(image));
+            if coming.iter().any(|(hash, revision)| *hash == wanted && Some(*revision) > status.revision) {
+                return HttpError::unavailable(format!("{image} is on its way from another site; try again"));
+            }
+        }
+        error.header(
+            WARNING,
+            checked(format_args!("299 - \"this site is {} s behind the one that it follows\"", status.lag_seconds)),
+        )
+    }
+}
+
+/// The document that lets an account log in, if it has one.
+fn document_of(account: &str) -> Option<DocumentName> {
+    let (kind, name) = account.split_once(':')?;
+    match name.split_once('/') {
+        Some((issuer, _)) if kind == "user" => format!("issuer/{issuer}").parse().ok(),
+        _ => format!("{kind}/{name}").parse().ok(),
+    }
+}

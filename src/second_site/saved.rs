@@ -1,0 +1,118 @@
+//! The roles of `follow` documents in a backup, so that a restored site knows whether it led last (docs/adr/0030).
+
+use flotilla_raft::command::FollowAction;
+use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, Lead, SavedRole};
+use flotilla_raft::{DocumentName, WholeState as _};
+use flotilla_storage::StorageError;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use super::Follows;
+use crate::documents::follow::scope;
+use crate::http::error::{Code, HttpError};
+
+/// The most clusters that a role names.
+pub(super) const CLUSTERS_MAX: usize = 1000;
+
+/// The roles of all `follow` documents.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SiteRoles {
+    pub(crate) roles: Vec<SiteRole>,
+}
+
+/// The role of one `follow` document.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SiteRole {
+    /// The name of the document.
+    pub(crate) name: String,
+    pub(crate) repositories: Vec<String>,
+    pub(crate) role: BackedUpRole,
+    /// The latest lead that the site knew: `number`, `is_take_over`, `time_ms`, `site` and `by`.
+    #[schema(value_type = Object)]
+    pub(crate) lead: Lead,
+    /// The id of the other cluster.
+    #[schema(value_type = Option<String>)]
+    pub(crate) source: Option<Uuid>,
+    /// The Kubernetes clusters that reported to it.
+    pub(crate) clusters: Vec<String>,
+}
+
+/// What a site did with the repositories of a document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum BackedUpRole {
+    Leading,
+    Following,
+    /// It took no pushes, and waited for a person or for the other site.
+    Waiting,
+}
+
+impl SiteRole {
+    /// `None` if a new document would get the same role.
+    fn of(record: FollowRecord) -> Option<Self> {
+        let role = match record.role {
+            FollowRole::Leading => BackedUpRole::Leading,
+            FollowRole::Following => BackedUpRole::Following,
+            FollowRole::Stopped(_) | FollowRole::HandingOver | FollowRole::Superseded { .. } => BackedUpRole::Waiting,
+            FollowRole::Joining(_) | FollowRole::Released => return None,
+        };
+        let mut lead = record.lead();
+        if !record.knows_caches() && record.has_taken_over() {
+            lead = Lead { is_take_over: true, time_ms: record.since_ms, ..lead };
+        }
+        let name = record.name.name().to_owned();
+        Some(Self {
+            name,
+            repositories: record.scope.0,
+            role,
+            lead,
+            source: record.source,
+            clusters: record.standing.clusters,
+        })
+    }
+
+    fn saved(self) -> Result<(DocumentName, SavedRole), String> {
+        let name = format!("follow/{}", self.name).parse().map_err(|invalid| format!("name: {invalid}"))?;
+        let scope: FollowScope = scope(&self.repositories).map_err(|reason| format!("repositories: {reason}"))?;
+        if self.clusters.len() > CLUSTERS_MAX {
+            return Err(format!("clusters: at most {CLUSTERS_MAX} are allowed"));
+        }
+        let role = match self.role {
+            BackedUpRole::Leading => FollowRole::Leading,
+            BackedUpRole::Following => FollowRole::Following,
+            BackedUpRole::Waiting => {
+                FollowRole::Stopped("this site neither led nor followed when its backup was made".to_owned())
+            }
+        };
+        Ok((name, SavedRole { scope, role, lead: self.lead, source: self.source, clusters: self.clusters }))
+    }
+}
+
+impl Follows {
+    /// The roles, for a backup. Blocks.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn roles(&self) -> Result<SiteRoles, StorageError> {
+        Ok(SiteRoles { roles: self.consensus.registry().follows()?.into_iter().filter_map(SiteRole::of).collect() })
+    }
+
+    /// Takes the roles of a backup, unless this site knows of later ones.
+    ///
+    /// # Errors
+    /// 400 if one is invalid, 409 before the upgrade is complete, 503 without a quorum.
+    pub(crate) async fn restore_roles(&self, SiteRoles { roles }: SiteRoles) -> Result<(), HttpError> {
+        let roles = roles.into_iter().map(SiteRole::saved).collect::<Result<Vec<_>, _>>();
+        let roles = roles.map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
+        self.consensus.read_barrier().await?;
+        if !self.is_upgraded() {
+            return Err(HttpError::conflict("this needs the upgrade to be complete: run `flotilla cluster upgrade`"));
+        }
+        for (name, saved) in roles {
+            let since = self.consensus.registry().follow(&name)?.map_or(0, |record| record.since);
+            self.propose(self.command(&name, since, FollowAction::Restore(saved))).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! Tells the source what runs and what is pulled here, so that its retention spares that (docs/adr/0030).
+
+use std::cmp::Reverse;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use flotilla_raft::{Pulled, WholeState as _};
+use flotilla_storage::StorageError;
+use tokio::time::{Instant, sleep};
+
+use super::Follows;
+use super::error::FollowError;
+use super::link::SiteLink;
+use crate::documents::cluster::REPORT_EVERY;
+use crate::process::blocking::blocking;
+use crate::registry::other_clusters::followers::{FollowerPull, FollowerReport};
+use crate::registry::other_clusters::protocol::ENTRIES_MAX;
+
+/// How often to look whether a report is due, and the pause after one has failed.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
+
+/// The least time between two reports, however often the source asks.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// How long a report that the source has asked for waits for those of this site's clusters.
+const CLUSTERS_WITHIN: Duration = Duration::from_secs(10);
+
+/// Pulls are recorded a little after they happen, so each report repeats those of this time, in milliseconds.
+const OVERLAP_MS: u64 = 10 * 60 * 1000;
+
+/// The last report that the source has accepted.
+#[derive(Clone, Copy)]
+struct SentReport {
+    at: Instant,
+    time_ms: u64,
+    /// The revision at which the source had last asked for reports.
+    asked: u64,
+}
+
+impl Follows {
+    /// Reports every few minutes, and whenever the source asks for it. A source with release 0.14 takes no reports.
+    pub(super) async fn keep_reporting(&self, link: &SiteLink) -> Infallible {
+        let mut last: Option<SentReport> = None;
+        let mut last_error = String::new();
+        loop {
+            sleep(LOOK_EVERY).await;
+            let Some((source, asked)) = link.report_request() else { continue };
+            if last.is_some_and(|last| last.asked == asked && last.at.elapsed() < REPORT_EVERY) {
+                continue;
+            }
+            if last.is_some_and(|last| last.asked != asked) {
+                // A cluster that does not answer in time still has its last report.
+                let _ = self.upkeep.renew_cluster_reports(CLUSTERS_WITHIN).await;
+            }
+            let sent = SentReport { at: Instant::now(), time_ms: self.consensus.now_ms(), asked };
+            let since_ms = last.map_or(0, |last| last.time_ms.min(sent.time_ms).saturating_sub(OVERLAP_MS));
+            match self.report(link, source, since_ms, asked).await {
+                Ok(()) => {
+                    last = Some(sent);
+                    last_error.clear();
+                    sleep(PAUSE).await;
+                }
+                Err(error) => {
+                    if std::mem::replace(&mut last_error, error.shown()) != last_error {
+                        tracing::warn!(follow = link.follow.name, %error, "cannot tell the source what is in use here");
+                    }
+                    sleep(PAUSE_AFTER_FAILURE).await;
+                }
+            }
+        }
+    }
+
+    async fn report(&self, link: &SiteLink, source: uuid::Uuid, since_ms: u64, asked: u64) -> Result<(), FollowError> {
+        // A node that does not answer reports its pulls later.
+        let _ = self.upkeep.report_pulls().await;
+        let in_use = self.upkeep.in_use_besides(source).await;
+        if let Err(error) = &in_use {
+            tracing::warn!(follow = link.follow.name, %error, "cannot tell what runs here, so the source keeps the last list");
+        }
+        let registry = self.consensus.registry().clone();
+        let scope = link.follow.scope.clone();
+        let now_ms = self.consensus.now_ms();
+        let report = blocking(move || {
+            let mut images = in_use.as_ref().map_or(Ok(Vec::new()), |in_use| in_use.names(&registry, &scope))?;
+            images.truncate(ENTRIES_MAX);
+            let mut pulls = Vec::new();
+            registry.each_pull(since_ms, |pull| {
+                if scope.covers(pull.repository.as_str()) {
+                    pulls.push(pull);
+                }
+                if pulls.len() >= 2 * ENTRIES_MAX {
+                    keep_newest(&mut pulls);
+                }
+            })?;
+            keep_newest(&mut pulls);
+            let aged = |Pulled { repository, digest, time_ms }| FollowerPull {
+                repository,
+                digest,
+                age_ms: now_ms.saturating_sub(time_ms),
+            };
+            let pulls = pulls.into_iter().map(aged).collect();
+            Ok::<_, StorageError>(FollowerReport { has_images: in_use.is_ok(), images, pulls })
+        });
+        link.report(&report.await??, asked).await
+    }
+}
+
+fn keep_newest(pulls: &mut Vec<Pulled>) {
+    pulls.sort_by_key(|pull| Reverse(pull.time_ms));
+    pulls.truncate(ENTRIES_MAX);
+}

@@ -1,0 +1,99 @@
+//! The work of the leader for one `follow` document: puts it into effect, and starts the work for its role.
+
+use flotilla_raft::command::{FirstRole, FollowAction};
+use flotilla_raft::second_site::{FollowRole, FollowScope};
+use flotilla_raft::{DocumentName, WholeState as _, actor};
+use tokio::time::timeout;
+
+use super::error::FollowError;
+use super::follower::{Follower, Transfers};
+use super::link::SiteLink;
+use super::role_check::SiteWatch;
+use super::{Declared, FIRST_ANSWER_WITHIN, Follows};
+use crate::peers::supervisor::Worker;
+use crate::process::blocking::blocking;
+
+/// The work for one document in one role.
+pub(super) struct SiteWorker {
+    pub(super) site: Follows,
+    pub(super) declared: Declared,
+}
+
+/// Everything that a worker was made for.
+#[derive(PartialEq)]
+pub(super) struct RoleVersion {
+    /// The revision of the document.
+    document: u64,
+    /// The revision at which its role last changed.
+    role: Option<u64>,
+    caches: Option<FollowScope>,
+}
+
+impl Worker for SiteWorker {
+    const KIND: &'static str = "follow";
+    type Version = RoleVersion;
+    type Kept = Transfers;
+
+    fn document(&self) -> &DocumentName {
+        &self.declared.name
+    }
+
+    fn version(&self) -> RoleVersion {
+        let Declared { follow, record, caches, .. } = &self.declared;
+        let role = record.as_ref().map(|record| record.since);
+        RoleVersion { document: follow.revision, role, caches: caches.clone() }
+    }
+
+    async fn work(&mut self, transfers: &Transfers) -> anyhow::Result<()> {
+        let actor = format!("follow:{}", self.declared.name.name()).into();
+        Ok(actor::on_behalf_of(actor, self.run_once(transfers)).await?)
+    }
+}
+
+impl SiteWorker {
+    async fn run_once(&mut self, transfers: &Transfers) -> Result<(), FollowError> {
+        let site = &self.site;
+        site.consensus.read_barrier().await?;
+        let link = site.link(self.declared.follow.content.clone()).await?;
+        self.declared.record = site.consensus.registry().follow(&self.declared.name)?;
+        let Some(record) = self.declared.in_effect().cloned() else { return site.define(&self.declared, &link).await };
+        if record.role == FollowRole::Following {
+            return Follower::new(site.clone(), record, link, transfers.clone()).follow().await;
+        }
+        transfers.lock().clear();
+        SiteWatch::new(site.clone(), record, link).run().await
+    }
+}
+
+impl Follows {
+    /// Puts a document into effect.
+    async fn define(&self, declared: &Declared, link: &SiteLink) -> Result<(), FollowError> {
+        let former = declared.record.as_ref();
+        let is_new = former.is_none_or(|record| record.role == FollowRole::Released);
+        let action = FollowAction::Define {
+            document: declared.follow.revision,
+            scope: link.follow.scope.clone(),
+            caches: declared.caches.clone().unwrap_or_default(),
+            copies_accounts: link.follow.copies_accounts,
+            first: if is_new { self.first_role(link).await? } else { FirstRole::Following },
+        };
+        self.propose(self.command(&declared.name, former.map_or(0, |record| record.since), action)).await.map(drop)
+    }
+
+    /// The site that takes the pushes must not become read-only, even for a moment, when it is prepared for a switch.
+    async fn first_role(&self, link: &SiteLink) -> Result<FirstRole, FollowError> {
+        if self.is_upgraded() {
+            let here = self.offer(&link.follow);
+            let mut records = here.registry.follows()?;
+            records.retain(|record| record.role == FollowRole::Released && record.scope.includes(&here.scope));
+            let released = records.iter().map(|record| record.since).max().unwrap_or(0);
+            if blocking(move || here.has_pushes_after(released)).await?? {
+                return Ok(FirstRole::Joining);
+            }
+        }
+        match timeout(FIRST_ANSWER_WITHIN, link.site(None)).await {
+            Ok(Ok(other)) if other.is_circle(link.own) => Ok(FirstRole::Leading),
+            _ => Ok(FirstRole::Following),
+        }
+    }
+}

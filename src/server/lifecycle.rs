@@ -1,0 +1,510 @@
+//! The life of a node: starts storage → raft → services → HTTP, and stops them in the opposite order.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use actix_web::web;
+use anyhow::Context as _;
+use flotilla_raft::{Consensus, Levels, NodeId, NodeRecord, Options, StartError, Stopped, Task, WholeState as _};
+use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file, reserve, self_test};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use uuid::Uuid;
+
+use crate::access::audit::AuditLog;
+use crate::api::documents::declared;
+use crate::blobs::Blobs;
+use crate::documents::{self, Document};
+use crate::http::certificate::{CertificateSource, PortCertificate};
+use crate::http::readiness::Readiness;
+use crate::kubernetes::{Controller, Failover, Installation, Kubernetes, Notice};
+use crate::node::cluster::recovery::StartRequest;
+use crate::node::cluster::surplus::{self, Shrinking};
+use crate::node::cluster::{founding, recovery};
+use crate::node::health;
+use crate::node::{Certificates, Node};
+use crate::peers::client::PeerClient;
+use crate::peers::node_id::node_id_text;
+use crate::peers::secret::ClusterSecret;
+use crate::peers::{node_id, secret};
+use crate::process::blocking::blocking;
+use crate::process::config::{AdmissionConfig, Auth, Config, TlsFiles, Upgrade};
+use crate::process::signals;
+use crate::registry::uploads::Uploads;
+use crate::server::incompatible;
+use crate::server::ports::{self, Ports, bind};
+
+/// How long a node that finds no majority after its start waits before it serves its own state.
+const SERVE_ALONE_AFTER: Duration = Duration::from_secs(30);
+
+/// How often a node that starts without a quorum asks its peers which cluster they belong to.
+const RECOGNISED_EVERY: Duration = Duration::from_secs(2);
+
+/// How long Kubernetes may take to mount a Secret that exists. It only mounts a new one when it starts a container.
+const MOUNTED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How often to check whether the log and the state still work. If not, every request fails.
+const STORAGE_CHECKED_EVERY: Duration = Duration::from_millis(100);
+
+/// How often to check whether something else fills the disk.
+const RESERVE_CHECKED_EVERY: Duration = Duration::from_secs(1);
+
+/// Runs a node until it is told to stop.
+///
+/// # Errors
+/// Something cannot be opened or bound, or the node had to stop by itself.
+pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
+    let stop_request = signals::stop_request()?;
+    ports::raise_file_limit();
+    let (listen, kept) = (config.listen, config.clone());
+    match serve(config, &stop_request).await {
+        Err(reason) if incompatible::is_reason(&reason) => {
+            let starting = exit_on(&stop_request);
+            // The probes use HTTPS, too.
+            let certificate =
+                tokio::task::spawn_blocking(move || client_certificate(&kept, &ClusterSecret::open(&kept)?)).await?;
+            let certificate = certificate.unwrap_or_else(|problem| {
+                tracing::error!(reason = format!("{problem:#}"), "cannot serve HTTPS");
+                None
+            });
+            let listener = bind(listen, "listen").await?;
+            drop(starting);
+            incompatible::explain(listener, certificate, &reason, stop_request).await
+        }
+        ended => ended,
+    }
+}
+
+/// Until the handle is dropped, a signal ends the process at once, whatever it is waiting for. A node that serves no port has
+/// nothing to hand over, and every step of its start must survive a power cut anyway.
+fn exit_on(stop_request: &CancellationToken) -> AbortOnDropHandle<()> {
+    let requested = stop_request.clone().cancelled_owned();
+    AbortOnDropHandle::new(tokio::spawn(async {
+        requested.await;
+        tracing::info!("stopped during the start");
+        std::process::exit(0)
+    }))
+}
+
+async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Result<()> {
+    let starting = exit_on(stop_request);
+    let config = Arc::new(config);
+    // Only checks the address. Opening a large state takes many seconds, and clients only try another node if this one refuses.
+    drop(bind(config.listen, "listen").await?);
+    let peer_listener = bind(config.peer_listen, "peer_listen").await?;
+    let (lock, node_id, clusters, disk) = {
+        let config = config.clone();
+        tokio::task::spawn_blocking(move || open(&config).map_err(|problem| with_remedy(problem, &config))).await??
+    };
+    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    tracing::info!(node_id = node_id_text(node_id), name = config.name, version = env!("CARGO_PKG_VERSION"), data_dir = %data_dir.display(), "starting");
+    if config.listen.ip().is_loopback() {
+        tracing::info!("listening on a loopback address: clients on other machines cannot connect");
+    } else if config.auth == Auth::Off {
+        tracing::warn!("auth = off: anyone who can reach this node can pull, push, delete and change policies");
+    }
+    let installation = match &config.kubernetes_release {
+        Some(name) => Installation::connect(name, config.kubeconfig.as_deref()).await?,
+        None => None,
+    };
+    let installation = installation.map(|it| it.with_optional_role(config.kubernetes.role_optional));
+    if let Some(installation) = installation.as_ref().filter(|_| !config.secret_file.exists()) {
+        installation.provide_secret(|| secret::generate_for(&config)).await?;
+        let mounted = tokio::time::timeout(MOUNTED_WITHIN, async {
+            while !config.secret_file.exists() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        });
+        if mounted.await.is_err() {
+            tracing::info!("exiting, so that Kubernetes restarts this container with the cluster secret");
+            return Ok(());
+        }
+    }
+    let (secret, certificates, audit, first_policies) = {
+        let config = config.clone();
+        let read = move || {
+            let secret = ClusterSecret::open(&config)?;
+            let webhooks = config.admission.listen.map(|_| certificate(config.admission.tls(), &config, &secret));
+            let webhooks = webhooks.transpose().context("admission")?;
+            let certificates = Certificates { clients: client_certificate(&config, &secret)?, webhooks };
+            let audit = || AuditLog::start(&config.data_dir.join("audit"), &config.name, &config.audit);
+            let audit = (config.auth != Auth::Off).then(audit).transpose().context("cannot start the audit log")?;
+            anyhow::Ok((secret, certificates, audit, first_policies(&config.admission)))
+        };
+        blocking(read).await??
+    };
+    if let (Some(installation), Some(certificate), None) = (&installation, &certificates.clients, config.tls.files()) {
+        add_service_addresses(installation, &config.name, certificate.clone()).await?;
+    }
+    let kubernetes = match Kubernetes::connect(config.kubeconfig.as_deref(), config.kubernetes_release.as_deref()).await
+    {
+        // No login depends on it.
+        Err(error) if config.auth == Auth::Off => {
+            tracing::warn!(error = format!("{error:#}"), "cannot connect to Kubernetes");
+            None
+        }
+        connected => connected?,
+    };
+    let dialer = secret.dialer()?;
+    let started = Consensus::start(options(&config, node_id, clusters), &dialer).await;
+    let consensus = started.map_err(|problem| with_remedy(problem.into(), &config))?;
+    let blobs = Blobs::new(consensus.clone(), disk, config.clone(), PeerClient::new(&dialer)?);
+    let node = web::Data::new(Node::new(blobs, secret, certificates, audit, kubernetes, installation));
+
+    drop(starting);
+    let ports = Ports::serve(&node, peer_listener).await?;
+    match first_policies {
+        Ok(None) => {}
+        Ok(Some(policies)) => {
+            node.tasks
+                .spawn("initial policies", |task| documents::initial_policies::put(consensus.clone(), policies, task));
+        }
+        Err(problem) if consensus.is_empty() => return Err(problem),
+        // Later starts do not need this file. If the cluster never got a policy, its webhooks deny everything.
+        Err(problem) => tracing::error!(reason = format!("{problem:#}"), "cannot read the first policies"),
+    }
+    start_tasks(&node);
+
+    let ended = wait(&consensus, stop_request).await.map_err(|problem| with_remedy(problem, &config));
+    stop(&node, ports, ended.is_ok()).await;
+    let was_removed = ended.as_ref().is_err_and(|reason| matches!(reason.downcast_ref(), Some(Stopped::Removed(_))));
+    let ended = if was_removed && was_surplus(&node).await { join_at_next_start(&config).await } else { ended };
+    drop(lock);
+    ended
+}
+
+/// Any other node that its cluster does not know must keep its state: the members may have been restored from older disks.
+async fn was_surplus(node: &Node) -> bool {
+    let Some(installation) = &node.installation else { return false };
+    let noted = installation.was_surplus(&node.config.name, &node_id_text(node.consensus.node_id())).await;
+    noted.unwrap_or_else(|error| {
+        tracing::warn!(error = format!("{error:#}"), "cannot ask Kubernetes whether this node was surplus");
+        false
+    })
+}
+
+/// A surplus node whose pod has returned is wanted again. Its blobs stay.
+async fn join_at_next_start(config: &Config) -> anyhow::Result<()> {
+    let data_dir = config.data_dir.clone();
+    blocking(move || StartRequest::Rebuild.request(&data_dir)).await??;
+    tracing::info!(
+        "this node was removed from the cluster; exiting, so that Kubernetes restarts it and it joins again"
+    );
+    Ok(())
+}
+
+/// Starts the tasks that do not need a cluster, and the one that finds it and starts the others.
+fn start_tasks(node: &web::Data<Node>) {
+    let Node { tasks, config, consensus, certificates, .. } = node.get_ref();
+    tasks.every("disk reserve", RESERVE_CHECKED_EVERY, config, |config| async move {
+        blocking(move || reserve::hold(&config.data_dir).map(drop)).await?
+    });
+    health::watch(node);
+    node.guard.shares().connections.start(tasks);
+    node.admission.start(tasks);
+    recovery::withdraw_once_healthy(tasks, consensus.clone(), config.data_dir.clone());
+    node.secret.follow(tasks, consensus.clone());
+    certificates.clients.iter().for_each(|certificate| certificate.follow(tasks, "client certificate"));
+    certificates.webhooks.iter().for_each(|certificate| certificate.follow(tasks, "webhook certificate"));
+    if let Some(installation) = node.installation.clone() {
+        let failover = Failover {
+            installation: installation.clone(),
+            consensus: consensus.clone(),
+            obstacles: node.obstacles.clone(),
+        };
+        tasks.spawn("failover", |task| failover.run(task));
+        Shrinking::start(installation.clone(), consensus.clone(), config.kubernetes.remove_after, tasks);
+        let secret = node.secret.clone();
+        let controller = Controller {
+            installation,
+            consensus: consensus.clone(),
+            authority: move || secret.get().authority.clone(),
+            signs_webhooks: config.admission.listen.is_some() && config.admission.tls().is_none(),
+            problems: node.problems.clone(),
+        };
+        tasks.spawn("kubernetes", |task| controller.run(task));
+    }
+    tasks.spawn("start", |task| start(node.clone(), task));
+}
+
+/// Returns the lock of the data directory, the node's id, its cluster and the former one, and its blobs.
+fn open(config: &Config) -> anyhow::Result<(durable_file::Lock, NodeId, [Option<Uuid>; 2], BlobStore)> {
+    let dir = &config.data_dir;
+    durable_file::create_dir_durably(dir)?;
+    let lock = durable_file::lock_folder(dir)?;
+    reserve::release_for_start(dir)?;
+    let others: Vec<_> = config.peers.iter().filter(|peer| **peer != config.peer_advertise).cloned().collect();
+    recovery::rebuild_if_requested(dir, &others, || ClusterSecret::open(config)?.dialer())?;
+    data_dir::check(dir)?;
+    self_test(dir)?;
+    let blobs =
+        BlobStore::open(dir, config.min_free.as_u64()).map_err(|problem: StorageError| anyhow::anyhow!(problem))?;
+    recovery::recover_if_requested(dir, record(config), &blobs, || ClusterSecret::open(config)?.dialer())?;
+    let clusters = [node_id::cluster_of(dir)?, node_id::former_cluster_of(dir)?];
+    Ok((lock, node_id::load_or_make(dir)?, clusters, blobs))
+}
+
+/// Adds what to do if the node's own data is damaged.
+fn with_remedy(problem: anyhow::Error, config: &Config) -> anyhow::Error {
+    use StorageError::{Corrupt, Sled, TailLost};
+    let cause = match problem.downcast_ref() {
+        Some(StartError::Storage(cause)) => Some(cause),
+        _ => problem.downcast_ref(),
+    };
+    match cause {
+        Some(Corrupt { .. } | Sled { .. } | TailLost { .. }) => problem.context(remedy(&config.data_dir)),
+        _ => problem,
+    }
+}
+
+/// What to do if the log or the state in a data directory is damaged.
+pub(crate) fn remedy(data_dir: &Path) -> String {
+    format!(
+        "cannot use the data in {0}. If the disk is healthy and other nodes have a quorum, run `flotilla node rebuild \
+         --data-dir {0} --url URL --yes` with the URL of one of them, and restart this node: it copies everything from \
+         there, and keeps its blobs. Otherwise, keep this directory, and restore a backup into a new one",
+        data_dir.display()
+    )
+}
+
+fn record(config: &Config) -> NodeRecord {
+    NodeRecord {
+        name: config.name.clone(),
+        peer_address: config.peer_advertise.clone(),
+        url: config.advertise_url.clone(),
+    }
+}
+
+fn first_policies(config: &AdmissionConfig) -> anyhow::Result<Option<Vec<Document>>> {
+    config.policies.as_deref().map(documents::initial_policies::read).transpose().context("admission.policies")
+}
+
+/// The certificate of a port: from its files, or else from the cluster's authority. Blocks.
+fn certificate(
+    files: Option<TlsFiles>,
+    config: &Config,
+    secret: &ClusterSecret,
+) -> anyhow::Result<Arc<PortCertificate>> {
+    let issued = || CertificateSource::Authority(secret.clone(), config.tls.names.clone());
+    PortCertificate::load(files.map_or_else(issued, CertificateSource::Files)).map(Arc::new)
+}
+
+/// Machines connect to the addresses of Services, and must accept the certificate from the first request on.
+async fn add_service_addresses(
+    installation: &Installation,
+    pod: &str,
+    certificate: Arc<PortCertificate>,
+) -> anyhow::Result<()> {
+    match installation.service_addresses(pod).await {
+        Ok(addresses) => blocking(move || certificate.add_services(addresses)).await?,
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the Services; the certificate gets their addresses from DNS");
+            Ok(())
+        }
+    }
+}
+
+/// The certificate of the client port; `None` without HTTPS. Blocks.
+fn client_certificate(config: &Config, secret: &ClusterSecret) -> anyhow::Result<Option<Arc<PortCertificate>>> {
+    config.tls.enabled.then(|| certificate(config.tls.files(), config, secret)).transpose().context("tls")
+}
+
+fn options(config: &Config, node_id: NodeId, [cluster_id, former_cluster]: [Option<Uuid>; 2]) -> Options {
+    Options {
+        data_dir: config.data_dir.clone(),
+        node_id,
+        record: record(config),
+        peers: config.peers.clone(),
+        cluster_id,
+        former_cluster,
+        snapshot_every: config.raft.snapshot_every,
+        keep: config.raft.keep,
+        heartbeat: config.raft.heartbeat,
+        election_min: config.raft.election_min,
+        election_max: config.raft.election_max,
+        voters_max: config.raft.max_voters,
+        replicas: config.replicas,
+        min_copies: config.min_copies,
+        // Pods of a StatefulSet with the same name share a volume, whose lock only one of them gets.
+        replace_lost_nodes: config.kubernetes_release.is_some(),
+        upgrade_after: (config.upgrade == Upgrade::Auto).then_some(Options::UPGRADE_AFTER),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        levels: Levels::SUPPORTED,
+    }
+}
+
+/// The steps after the ports are open: find the cluster, catch up, become ready.
+async fn start(node: web::Data<Node>, task: Task) {
+    let Node { consensus, config, readiness, secret, .. } = node.get_ref();
+    founding::wait_while_held(consensus).await;
+    consensus.recognised().await;
+    founding::join_or_found(consensus, config, readiness, node.installation.as_ref()).await;
+    consensus.name_cluster().await;
+    let (registry, dir) = (consensus.registry().clone(), config.data_dir.clone());
+    let kept = tokio::task::spawn_blocking(move || match registry.cluster_id()? {
+        Some(cluster_id) => node_id::keep_cluster(&dir, cluster_id),
+        None => Ok(()),
+    });
+    if let Err(problem) = kept.await.map_err(anyhow::Error::from).and_then(|kept| kept) {
+        tracing::error!(reason = format!("{problem:#}"), "cannot store the cluster's id");
+    }
+    node.upkeep.limit_storage(&node.tasks).await;
+    node.upkeep.start(&node.tasks);
+    node.uploads.start(&node.tasks);
+    node.running.start(&node.tasks);
+    node.inspector.start(&node.tasks);
+    node.fetcher.start(&node.tasks);
+    node.hooks.start(&node.tasks);
+    node.follows.start(&node.tasks);
+    declared::start(&node);
+    node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
+    let (mut began, mut recognised) = (Instant::now(), Instant::now());
+    loop {
+        if consensus.read_barrier().await.is_ok() {
+            readiness.caught_up();
+            break;
+        }
+        // Peers that did not answer at first may turn out to belong to another cluster.
+        if recognised.elapsed() > RECOGNISED_EVERY {
+            if consensus.recognised().await {
+                // Otherwise, one missed answer of theirs would make this node serve its own state.
+                began = Instant::now();
+            }
+            recognised = Instant::now();
+        }
+        // While there is a majority, the other nodes serve newer state, however long this one takes to catch up. Nodes
+        // that use another peer protocol do so, too.
+        let is_alone = began.elapsed().min(consensus.quorum_lost_for()) > SERVE_ALONE_AFTER;
+        // With another secret than all others, a node must not look ready. Otherwise, Kubernetes would stop the next one.
+        let is_stranger = secret.strangers() > 0 && secret.strangers() + 1 >= consensus.members().len();
+        if is_alone && !is_stranger && consensus.incompatible_peer().is_none() {
+            tracing::warn!("no quorum; serving this node's own state, which may be stale");
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    readiness.started();
+    task.succeeded();
+    tracing::info!(log_index = consensus.applied_index(), "ready");
+    if config.auth != Auth::Off && consensus.registry().kind_revision("user").is_ok_and(|revision| revision == 0) {
+        tracing::info!("nobody can log in yet: create the first administrator with `flotilla user add NAME --admin`");
+    }
+    // A node that began alone can check pods once the others are back.
+    while !readiness.has_caught_up() {
+        match consensus.read_barrier().await {
+            Ok(()) => readiness.caught_up(),
+            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+        }
+    }
+}
+
+/// Returns the first error of the log or the state: of any read or write, or a damaged row.
+async fn storage_failed(consensus: &Consensus) -> StorageError {
+    let mut ticks = tokio::time::interval(STORAGE_CHECKED_EVERY);
+    loop {
+        ticks.tick().await;
+        if let Err(problem) = consensus.storage_busy_for() {
+            return problem;
+        }
+    }
+}
+
+/// Waits for a signal, or for the node to stop by itself.
+async fn wait(consensus: &Consensus, stop_request: &CancellationToken) -> anyhow::Result<()> {
+    tokio::select! {
+        () = stop_request.cancelled() => Ok(()),
+        problem = storage_failed(consensus) => Err(problem.into()),
+        reason = consensus.stopped() => {
+            // If storage is the reason, openraft only has a text.
+            consensus.storage_busy_for()?;
+            Err(anyhow::Error::new(reason).context("the node cannot continue"))
+        }
+    }
+}
+
+/// Whether the node is still starting, and has found no quorum. Then no client and no other node depends on it.
+fn is_waiting_for_quorum(node: &Node) -> bool {
+    let Node { consensus, readiness, .. } = node;
+    let voters: Vec<_> = consensus.members().iter().filter(|member| member.voter).map(|member| member.id).collect();
+    let found = voters.iter().filter(|id| **id == consensus.node_id() || consensus.reachable(**id)).count();
+    !readiness.is_started() && found <= voters.len() / 2
+}
+
+/// Waits until the other pods can do without this one, because Kubernetes may replace a pod while another is down. Does
+/// not wait if the pods that should remain are too few to become a quorum.
+async fn wait_for_others(node: &Node, installation: &Installation, limit: Duration) {
+    let consensus = &node.consensus;
+    let voters = consensus.members().iter().filter(|member| member.voter).count();
+    let remaining = match installation.size().await {
+        Ok(None) => 0,
+        Ok(Some(size)) => {
+            surplus::note_size(consensus, installation, size.replicas);
+            size.replicas
+        }
+        Err(error) => {
+            tracing::warn!(error = format!("{error:#}"), "cannot ask Kubernetes how many pods remain");
+            voters
+        }
+    };
+    if remaining < surplus::REPLICAS_MIN && remaining <= voters / 2 {
+        return;
+    }
+    if let Err(reason) = node.departure.wait_for_others(consensus, &node.peers, limit).await {
+        tracing::warn!(reason, "stopping although the others need this node: the waiting time has expired");
+        let message = format!("{} had to stop, although {reason}", consensus.record().name);
+        let reported = installation.report(&Notice::warning("StoppedTooEarly", message), consensus.now_ms()).await;
+        if let Err(error) = reported {
+            tracing::warn!(error = format!("{error:#}"), "cannot report this to Kubernetes");
+        }
+    }
+}
+
+/// Waits for requests and uploads in progress. New connections are still accepted, and get the response that this node
+/// is not ready. Otherwise, they would hang until the end.
+async fn finish_requests(readiness: &Readiness, uploads: &Uploads, limit: Duration) {
+    let began = Instant::now();
+    while readiness.is_busy(limit / 3) || uploads.is_uploaded_to() {
+        if began.elapsed() > limit {
+            tracing::warn!(
+                requests = readiness.in_flight(),
+                "aborting the remaining requests: the time to finish them is over"
+            );
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Stops the tasks, the ports, and then storage. A node that cannot continue waits for nothing, because requests would
+/// only fail: the sooner it stops, the sooner it starts again.
+async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
+    let (consensus, limit) = (&node.consensus, node.config.shutdown_timeout);
+    tracing::info!("stopping");
+    if let Some(installation) = node.installation.as_ref().filter(|_| is_graceful && !is_waiting_for_quorum(node)) {
+        wait_for_others(node, installation, limit).await;
+    }
+    node.departure.announce();
+    node.readiness.stop();
+    node.tasks.stop();
+    if node.readiness.is_started() {
+        tokio::spawn(node.upkeep.clone().finish());
+    }
+    if is_graceful {
+        consensus.hand_over().await;
+        tokio::join!(finish_requests(&node.readiness, &node.uploads, limit), node.admission.drain());
+        // With five voters, a leader that is stopping too may have chosen this node in the meantime.
+        consensus.hand_over().await;
+    }
+    ports.clients.stop(false).await;
+    if let Some(webhooks) = ports.webhooks {
+        // Each call has its own, short deadline.
+        webhooks.stop(true).await;
+    }
+    consensus.shutdown().await;
+    ports.peers.stop(false).await;
+    if let Some(audit) = node.audit.clone() {
+        let _ = blocking(move || audit.close()).await;
+    }
+    tracing::info!("stopped");
+}

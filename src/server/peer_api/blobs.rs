@@ -1,0 +1,197 @@
+//! Serves requests from other nodes for this node's blobs.
+
+use std::ops::Range;
+
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CONTENT_RANGE, RANGE};
+use actix_web::{HttpRequest, HttpResponse, body, web};
+use flotilla_raft::WholeState as _;
+use flotilla_storage::{Digest, SealError, StorageError};
+use serde::Deserialize;
+use uuid::Uuid;
+
+use crate::blobs::{BodyError, CopyError};
+use crate::node::Node;
+use crate::peers::client::{OFFSET_HEADER, PROMISED_HEADER, Seal};
+use crate::process::blocking::blocking;
+use crate::process::problems::disk_errors;
+
+#[derive(Deserialize)]
+pub(super) struct GetQuery {
+    /// Only send bytes that are compared with checksums.
+    #[serde(default)]
+    checked: bool,
+}
+
+pub(super) async fn get_blob(
+    node: web::Data<Node>,
+    request: HttpRequest,
+    path: web::Path<String>,
+    query: web::Query<GetQuery>,
+) -> HttpResponse {
+    let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
+    let size = match size(&node, digest).await {
+        Ok(Some(size)) => size,
+        Ok(None) => return HttpResponse::NotFound().finish(),
+        Err(error) => return disk_failed(&error),
+    };
+    let asked = request.headers().get(RANGE).and_then(|range| range.to_str().ok());
+    let Some(range) = asked.map_or(Some(0..size), |asked| parse_range(asked, size)) else {
+        return HttpResponse::RangeNotSatisfiable().finish();
+    };
+    let length = range.end - range.start;
+    match node.blobs.read_local(&digest, range.clone(), query.checked).await {
+        Ok(Some(stream)) => HttpResponse::PartialContent()
+            .insert_header((CONTENT_RANGE, format!("bytes {}-{}/{size}", range.start, range.end.saturating_sub(1))))
+            .body(body::SizedStream::new(length, stream)),
+        Ok(None) => HttpResponse::NotFound().finish(),
+        Err(error) => disk_failed(&error),
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct HeadQuery {
+    /// The revision of the layout according to which the blob belongs here.
+    layout: Option<u64>,
+}
+
+pub(super) async fn head_blob(
+    node: web::Data<Node>,
+    path: web::Path<String>,
+    query: web::Query<HeadQuery>,
+) -> HttpResponse {
+    let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
+    if query.layout.is_some_and(|layout| layout != node.consensus.layout_revision()) {
+        return HttpResponse::Conflict().finish();
+    }
+    // Promise first, then look: see `Promises`.
+    let promised = node.consensus.promises().promise(&digest);
+    match size(&node, digest).await {
+        // The other node will rely on this copy.
+        Ok(Some(_)) if node.blobs.disk().is_unreadable(&digest) => HttpResponse::NotFound().finish(),
+        Ok(Some(size)) => HttpResponse::Ok()
+            .insert_header((PROMISED_HEADER, promised))
+            .no_chunking(size)
+            .body(body::SizedStream::new(size, futures::stream::empty::<std::io::Result<_>>())),
+        Ok(None) => HttpResponse::NotFound().finish(),
+        Err(error) => disk_failed(&error),
+    }
+}
+
+/// Another node reports that this node's copy is damaged.
+pub(super) async fn check_blob(node: web::Data<Node>, path: web::Path<String>) -> HttpResponse {
+    let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
+    node.blobs.suspect(digest);
+    HttpResponse::Accepted().finish()
+}
+
+/// The size of this node's copy; `None` if there is none, or if its size is wrong.
+async fn size(node: &Node, digest: Digest) -> Result<Option<u64>, StorageError> {
+    let (disk, registry) = (node.blobs.disk().clone(), node.consensus.registry().clone());
+    let looked = blocking(move || Ok::<_, StorageError>((disk.size(&digest)?, registry.file_blob(&digest)?)));
+    let (found, wanted) = looked.await??;
+    if found.zip(wanted).is_some_and(|(found, wanted)| found != wanted) {
+        node.blobs.suspect(digest);
+        return Ok(None);
+    }
+    Ok(found)
+}
+
+/// Stores a whole blob. 201 means that it is durable.
+pub(super) async fn put_blob(node: web::Data<Node>, path: web::Path<String>, payload: web::Payload) -> HttpResponse {
+    let Ok(digest) = path.parse::<Digest>() else { return HttpResponse::BadRequest().finish() };
+    match node.blobs.receive_blob(digest, payload.into_inner()).await {
+        Ok(promised) => HttpResponse::Created().insert_header((PROMISED_HEADER, promised)).finish(),
+        Err(error) => refused(&error),
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct CopyQuery {
+    offset: u64,
+    /// The ids of the nodes that get the bytes from this one, separated by commas.
+    #[serde(default)]
+    next: String,
+}
+
+pub(super) async fn receive_copy(
+    node: web::Data<Node>,
+    path: web::Path<Uuid>,
+    query: web::Query<CopyQuery>,
+    payload: web::Payload,
+) -> HttpResponse {
+    // Releases before 0.12.1 continue a copy with each chunk of a client. If that is refused, they send the whole blob.
+    if query.offset != 0 {
+        return HttpResponse::Conflict().finish();
+    }
+    let next: Vec<_> = query.next.split(',').filter_map(|id| id.parse().ok()).collect();
+    match node.blobs.receive_copy(*path, &next, payload.into_inner()).await {
+        Ok(length) => HttpResponse::Ok().insert_header((OFFSET_HEADER, length)).finish(),
+        Err(error) => refused(&error),
+    }
+}
+
+/// Turns a copy into a blob. 200 means that it is durable.
+pub(super) async fn seal_copy(node: web::Data<Node>, path: web::Path<Uuid>, seal: web::Query<Seal>) -> HttpResponse {
+    let promised = node.consensus.promises().promise(&seal.digest);
+    match node.blobs.seal_copy(*path, *seal).await {
+        Ok(()) => HttpResponse::Ok().insert_header((PROMISED_HEADER, promised)).finish(),
+        Err(error) => refused(&error),
+    }
+}
+
+pub(super) async fn delete_copy(node: web::Data<Node>, path: web::Path<Uuid>) -> HttpResponse {
+    match node.blobs.copies().remove(*path) {
+        true => HttpResponse::NoContent().finish(),
+        false => HttpResponse::NotFound().finish(),
+    }
+}
+
+fn refused(error: &CopyError) -> HttpResponse {
+    let status = match error {
+        CopyError::Unknown => StatusCode::NOT_FOUND,
+        CopyError::TooMany => StatusCode::TOO_MANY_REQUESTS,
+        CopyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        CopyError::Body(BodyError::Stalled) => StatusCode::REQUEST_TIMEOUT,
+        CopyError::Body(BodyError::Broken) => StatusCode::BAD_REQUEST,
+        CopyError::Seal(SealError::DigestMismatch { .. }) => StatusCode::UNPROCESSABLE_ENTITY,
+        CopyError::Storage(StorageError::Full { .. }) => StatusCode::INSUFFICIENT_STORAGE,
+        CopyError::Seal(SealError::Storage(_)) | CopyError::Storage(_) => return disk_failed(error),
+    };
+    tracing::debug!(%error, %status, "refused a copy");
+    HttpResponse::new(status)
+}
+
+fn disk_failed(error: &dyn std::error::Error) -> HttpResponse {
+    disk_errors::note(&error);
+    failed(error)
+}
+
+/// 500: the reason is only logged on this node.
+pub(super) fn failed(error: &dyn std::error::Error) -> HttpResponse {
+    tracing::error!(error = %error, "a request from another node failed");
+    HttpResponse::InternalServerError().finish()
+}
+
+/// Parses `bytes=a-b` or `bytes=a-`; nodes send no other form. `None` if the range is not within the blob.
+pub(crate) fn parse_range(text: &str, size: u64) -> Option<Range<u64>> {
+    let (first, last) = text.strip_prefix("bytes=")?.split_once('-')?;
+    let start: u64 = first.parse().ok()?;
+    let end = if last.is_empty() { size } else { last.parse::<u64>().ok()?.checked_add(1)?.min(size) };
+    (start < end).then_some(start..end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_of_peers_are_read() {
+        assert_eq!(parse_range("bytes=0-", 10), Some(0..10));
+        assert_eq!(parse_range("bytes=3-5", 10), Some(3..6));
+        assert_eq!(parse_range("bytes=3-99", 10), Some(3..10));
+        for bad in ["bytes=10-", "bytes=5-4", "bytes=-3", "bytes=0-18446744073709551615", "3-5", "bytes=a-b"] {
+            assert_eq!(parse_range(bad, 10), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Every route of the peer port.
+//!
+//! During an upgrade, nodes of two releases call each other. So a route, with its parameters and statuses, stays as it
+//! is, and the caller of a new one must expect 404.
+
+use actix_web::web::{Data, Json, Path, ServiceConfig, delete, get, head, post, put, route};
+use actix_web::{HttpRequest, HttpResponse, Responder};
+use flotilla_storage::Digest;
+use uuid::Uuid;
+
+use super::{blobs, raft};
+use crate::api;
+use crate::cache::serve as upstream;
+use crate::http::error::HttpError;
+use crate::http::request::query;
+use crate::node::Node;
+use crate::node::{cluster, health};
+use crate::peers::client::COUNT_HEADER;
+use crate::registry::oci;
+
+/// Registers the routes.
+pub(crate) fn routes(routes: &mut ServiceConfig) {
+    let upload = |node: Data<Node>, head, path, body| oci::uploads::forwarded(node.uploads.clone(), head, path, body);
+    let upstream_manifest = |node: Data<Node>, path, query| upstream::manifest(node.fetcher.clone(), path, query);
+    let upstream_blob = |node: Data<Node>, path, query| upstream::blob(node.fetcher.clone(), path, query);
+    let upstream_tags = |node: Data<Node>, query| upstream::list(node.fetcher.clone(), None, query);
+    let upstream_referrers =
+        |node: Data<Node>, subject: Path<Digest>, query| upstream::list(node.fetcher.clone(), Some(*subject), query);
+    routes
+        // Votes, the log, pings, proposals and members: `flotilla_raft::network::Call` has the names.
+        .route("/peer/v1/raft/{call}", post().to(raft::call))
+        // Whole blobs: read, promise to keep, store, verify.
+        .route("/peer/v1/blobs/{digest}", get().to(blobs::get_blob))
+        .route("/peer/v1/blobs/{digest}", head().to(blobs::head_blob))
+        .route("/peer/v1/blobs/{digest}", put().to(blobs::put_blob))
+        .route("/peer/v1/blobs/{digest}/check", post().to(blobs::check_blob))
+        // Copies of the caller's uploads, while they arrive there. Only releases before 0.12.1 delete one.
+        .route("/peer/v1/copies/{upload}", post().to(blobs::receive_copy))
+        .route("/peer/v1/copies/{upload}", delete().to(blobs::delete_copy))
+        .route("/peer/v1/copies/{upload}/seal", post().to(blobs::seal_copy))
+        // This node's upload sessions. Only releases before 0.12.1 ask whether one exists.
+        .route("/peer/v1/sessions/{upload}", head().to(has_session))
+        .route("/peer/v1/uploads/{repository:.+}/{upload}", route().to(upload))
+        // Images of other registries, which one node fetches for all.
+        .route("/peer/v1/upstream/manifests/{reference}", get().to(upstream_manifest))
+        .route("/peer/v1/upstream/blobs/{digest}", get().to(upstream_blob))
+        .route("/peer/v1/upstream/tags", get().to(upstream_tags))
+        .route("/peer/v1/upstream/referrers/{digest}", get().to(upstream_referrers))
+        // Whether this node is about to stop, so that others must not count on it.
+        .route("/peer/v1/leaving", get().to(is_leaving))
+        // This node's part of what an operator asks of the whole cluster.
+        .route("/peer/v1/scrub", get().to(scrub))
+        .route("/peer/v1/scrub", post().to(start_scrub))
+        .route("/peer/v1/orphans", post().to(collect_orphans))
+        .route("/peer/v1/pulls", post().to(report_pulls))
+        .route("/peer/v1/audit", get().to(audit))
+        .route("/peer/v1/health", get().to(own_health))
+        .route("/peer/v1/settings", get().to(settings))
+        .route("/peer/v1/reporters", get().to(reporters))
+        .route("/peer/v1/contacts", get().to(contacts))
+        .route("/peer/v1/worker-failures", get().to(worker_failures))
+        .route("/peer/v1/report", get().to(report));
+}
+
+async fn has_session(node: Data<Node>, upload: Path<Uuid>) -> impl Responder {
+    if node.uploads.has_session(*upload) { HttpResponse::Ok() } else { HttpResponse::NotFound() }
+}
+
+async fn is_leaving(node: Data<Node>) -> impl Responder {
+    Json(node.departure.is_announced())
+}
+
+async fn scrub(node: Data<Node>) -> impl Responder {
+    Json(node.upkeep.scrub_status())
+}
+
+async fn start_scrub(node: Data<Node>) -> impl Responder {
+    node.upkeep.scrub().run_now();
+    scrub(node).await
+}
+
+async fn collect_orphans(node: Data<Node>) -> impl Responder {
+    match node.upkeep.collect_orphans().await {
+        Ok(count) => HttpResponse::Ok().insert_header((COUNT_HEADER, count)).finish(),
+        Err(error) => blobs::failed(&error),
+    }
+}
+
+async fn report_pulls(node: Data<Node>) -> impl Responder {
+    let reported = node.upkeep.pulls().report(&node.consensus).await;
+    reported.map(|()| HttpResponse::Ok().finish()).map_err(|error| HttpError::unavailable(error.to_string()))
+}
+
+async fn audit(node: Data<Node>, request: HttpRequest) -> impl Responder {
+    api::audit::search(&node, &request).await.map(Json)
+}
+
+async fn report(node: Data<Node>) -> impl Responder {
+    api::last_hour::own(&node).await.map(Json)
+}
+
+async fn reporters(node: Data<Node>) -> impl Responder {
+    Json(node.upkeep.reporters().heard())
+}
+
+async fn contacts(node: Data<Node>) -> impl Responder {
+    Json(node.upkeep.contacts().known())
+}
+
+async fn worker_failures(node: Data<Node>) -> impl Responder {
+    let mut failures = node.hooks.supervisor().failures();
+    failures.extend(node.follows.supervisor().failures());
+    Json(failures)
+}
+
+async fn settings(node: Data<Node>) -> impl Responder {
+    Json(cluster::settings::shared(&node.config))
+}
+
+async fn own_health(node: Data<Node>, request: HttpRequest) -> Result<impl Responder, HttpError> {
+    let counts = query(&request, "counts").is_none_or(|counts| counts != "false");
+    Ok(Json(health::own(node, counts).await?))
+}

@@ -1,0 +1,321 @@
+//! The listeners of a node: the client port, the peer port and the port of the admission webhooks.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use actix_http::HttpService;
+use actix_http::error::DispatchError;
+use actix_service::{ServiceFactoryExt as _, fn_service, map_config};
+use actix_web::body::BoxBody;
+use actix_web::dev::{AppConfig, Server, ServerHandle, ServiceRequest};
+use actix_web::middleware::{Next, from_fn};
+use actix_web::rt::net::TcpStream;
+use actix_web::web::Data;
+use actix_web::{App, HttpMessage as _, HttpRequest, HttpResponse, HttpServer, web};
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use socket2::{Domain, Socket, Type};
+use tokio_rustls::TlsAcceptor;
+use utoipa_actix_web::AppExt;
+
+use crate::access::fairness::pace::end_when_stalled;
+use crate::admission::serve as webhooks;
+use crate::http::certificate::PortCertificate;
+use crate::http::error::HttpError;
+use crate::http::guard::{contain, guard};
+use crate::http::route::Route;
+use crate::http::socket::Socket as ClientSocket;
+use crate::node::Node;
+use crate::process::request_id;
+use crate::server::peer_api;
+use crate::{api, cache, pages};
+
+/// How long an idle connection is kept. Longer than clients keep theirs, so that they close first: Go keeps them
+/// for 90 seconds, and Google's load balancers for 600.
+const KEEP_ALIVE: Duration = Duration::from_secs(620);
+
+/// How many connections may wait to be accepted.
+const BACKLOG: i32 = 4096;
+
+/// How long a client may go on sending a body that its response has refused, so that it can read that response.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// The most connections of other nodes at a time.
+const PEER_CONNECTIONS_MAX: usize = 50_000;
+
+/// How long a review in progress may delay the stop of a node.
+const WEBHOOK_MAX: Duration = Duration::from_secs(5);
+
+/// How long to wait for an address that is in use, and how often to try.
+const IN_USE_MAX: Duration = Duration::from_secs(5);
+const IN_USE_TRIED_EACH: Duration = Duration::from_millis(50);
+
+/// The servers of a node.
+pub(crate) struct Ports {
+    pub(crate) clients: ServerHandle,
+    pub(crate) peers: ServerHandle,
+    pub(crate) webhooks: Option<ServerHandle>,
+}
+
+impl Ports {
+    /// Serves a node on all its ports. Only the peer port is already open.
+    pub(crate) async fn serve(node: &Data<Node>, peers: TcpListener) -> anyhow::Result<Self> {
+        let clients = bind(node.config.listen, "listen").await?;
+        let peers = serve_peers(peers, node.clone())?;
+        let clients = serve_clients(clients, node.clone())?;
+        let mut webhooks = None;
+        if let (Some(listen), Some(certificate)) = (node.config.admission.listen, &node.certificates.webhooks) {
+            webhooks = Some(serve_webhooks(bind(listen, "admission.listen").await?, node.clone(), certificate)?);
+        }
+        Ok(Self { clients, peers, webhooks })
+    }
+}
+
+/// Listens on an address. If it is in use, waits for it: a killed process keeps its address until its last thread has
+/// ended, which takes a while if that thread is syncing.
+///
+/// # Errors
+/// The address stays in use, or does not belong to this machine.
+pub(crate) async fn bind(address: SocketAddr, option: &str) -> anyhow::Result<TcpListener> {
+    let (began, mut is_logged) = (Instant::now(), false);
+    loop {
+        match listen(address) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse && began.elapsed() < IN_USE_MAX => {
+                if !std::mem::replace(&mut is_logged, true) {
+                    tracing::warn!(%address, "the address is in use; trying again for {IN_USE_MAX:?}");
+                }
+                tokio::time::sleep(IN_USE_TRIED_EACH).await;
+            }
+            Err(error) => {
+                let advice = match error.kind() {
+                    ErrorKind::AddrNotAvailable => {
+                        ". This machine does not have that address: use one of its own, or 0.0.0.0"
+                    }
+                    ErrorKind::PermissionDenied => ". Ports below 1024 need the capability CAP_NET_BIND_SERVICE",
+                    ErrorKind::AddrInUse => ". Stop the program that has it, or use another port",
+                    _ => "",
+                };
+                anyhow::bail!("cannot listen on {address} (option `{option}`): {error}{advice}");
+            }
+            Ok(listener) => return Ok(listener),
+        }
+    }
+}
+
+/// `[::]` stands for all addresses of both families, or for those of IPv4 if the kernel has no IPv6.
+fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let is_both = address.ip() == Ipv6Addr::UNSPECIFIED;
+    let socket = match Socket::new(Domain::for_address(address), Type::STREAM, None) {
+        Err(error) if is_both && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            tracing::info!(port = address.port(), "this machine has no IPv6; listening on IPv4 only");
+            return listen((Ipv4Addr::UNSPECIFIED, address.port()).into());
+        }
+        socket => socket?,
+    };
+    if is_both {
+        // The default depends on the sysctl net.ipv6.bindv6only.
+        socket.set_only_v6(false)?;
+    }
+    // Connections of the previous process must not keep the port in use.
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// Raises the limit of open files and connections to the hard limit. Many systems start processes with 1024.
+pub(crate) fn raise_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
+}
+
+fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
+    let (accepting, tls) = (node.secret.clone(), node.secret.server_config()?);
+    let app = move || App::new().app_data(node.clone()).wrap(from_fn(peer_api::guard)).configure(peer_api::routes);
+    let server = HttpServer::new(app)
+        .workers(workers())
+        .keep_alive(KEEP_ALIVE)
+        .max_connections(PEER_CONNECTIONS_MAX / workers())
+        .tcp_nodelay(true)
+        .disable_signals()
+        .on_connect(move |connection, data| accepting.remember(connection, data))
+        .listen_rustls_0_23(listener, tls)?;
+    Ok(spawned(server.run()))
+}
+
+/// Puts together what `HttpServer` would, which cannot use a connection of our own (ADR 0020).
+fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
+    let pause = node.config.body_timeout;
+    let tls = node.certificates.clients.as_ref().map(|certificate| {
+        let mut config = certificate.server_config();
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        TlsAcceptor::from(Arc::new(config))
+    });
+    let connections = node.guard.shares().connections.clone();
+    let app = move || {
+        App::new()
+            .app_data(node.clone())
+            // `http` lies below the node, so its middleware only knows this part.
+            .app_data(node.guard.clone())
+            .wrap(from_fn(guard))
+            .wrap(from_fn(pages::finish))
+            // First, because all other routes are compared with the path one by one.
+            .service(web::scope("/v2").default_service(web::to(distribution)))
+            .into_utoipa_app()
+            .configure(api::configure)
+            .into_app()
+            .configure(pages::configure)
+            .default_service(web::to(distribution))
+    };
+    let (workers, connections_max) = (workers(), connections.with_reserve());
+    let service = move || {
+        let (connections, tls) = (connections.clone(), tls.clone());
+        let accept = fn_service(move |stream: TcpStream| {
+            end_when_stalled(&stream, pause);
+            // Before the handshake, so that connections which never finish it count towards their address.
+            let (seat, tls) = (connections.seat(&stream), tls.clone());
+            async move {
+                stream.set_nodelay(true)?;
+                let (peer, seat) = (stream.peer_addr()?, seat.ok_or(std::io::Error::from(ErrorKind::NotConnected))?);
+                Ok::<_, DispatchError>((ClientSocket::accept(stream, seat, tls).await?, Some(peer)))
+            }
+        });
+        let http = HttpService::build()
+            .keep_alive(KEEP_ALIVE)
+            .client_request_timeout(pause)
+            .client_disconnect_timeout(LINGER)
+            .on_connect_ext(|socket: &ClientSocket, data| drop(data.insert(socket.clone())))
+            .h1(map_config(app(), |()| AppConfig::default()));
+        accept.and_then(http)
+    };
+    let server = Server::build().workers(workers).max_concurrent_connections(connections_max.div_ceil(workers));
+    Ok(spawned(server.disable_signals().listen("clients", listener, service)?.run()))
+}
+
+fn serve_webhooks(
+    listener: TcpListener,
+    node: Data<Node>,
+    certificate: &Arc<PortCertificate>,
+) -> anyhow::Result<ServerHandle> {
+    // Anyone can connect, and must not take the open files of the other ports.
+    let connections_max = node.guard.shares().connections.limit() / 4;
+    let validate = |node: Data<Node>, request, body| webhooks::validate(node.admission.clone(), request, body);
+    let confirm = |node: Data<Node>, request, body| webhooks::confirm(node.admission.clone(), request, body);
+    let mutate = |node: Data<Node>, request, body| webhooks::mutate(node.admission.clone(), request, body);
+    let app = move || {
+        App::new()
+            .app_data(node.clone())
+            .wrap(from_fn(|request: ServiceRequest, next: Next<BoxBody>| {
+                contain(request_id::of(&request), next.call(request))
+            }))
+            .route("/admission/validate", web::post().to(validate))
+            .route("/admission/confirm", web::post().to(confirm))
+            .route("/admission/mutate", web::post().to(mutate))
+            .route("/readyz", web::get().to(|node: Data<Node>| webhooks::readyz(node.admission.clone())))
+    };
+    let server = HttpServer::new(app)
+        .workers(workers())
+        .keep_alive(KEEP_ALIVE)
+        .max_connections(connections_max.div_ceil(workers()))
+        .tcp_nodelay(true)
+        .disable_signals()
+        .shutdown_timeout(WEBHOOK_MAX.as_secs())
+        .listen_rustls_0_23(listener, certificate.server_config())?;
+    Ok(spawned(server.run()))
+}
+
+fn spawned(server: Server) -> ServerHandle {
+    let handle = server.handle();
+    tokio::spawn(server);
+    handle
+}
+
+fn workers() -> usize {
+    std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2))
+}
+
+/// Serves the OCI Distribution API. Every other request that the guard lets through has its own handler.
+async fn distribution(
+    node: Data<Node>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let route = request.extensions_mut().remove::<Route>().ok_or_else(HttpError::no_such_endpoint)?;
+    let followed = node.follows.check_request(&route, request.method())?;
+    let served = cache::serve(&node.fetcher, &request, route, payload).await;
+    match followed {
+        Some(read) => served.map_err(|error| node.follows.explain(&read, error)),
+        None => served,
+    }
+}
+
+#[cfg(test)]
+fn openapi() -> utoipa::openapi::OpenApi {
+    App::new().into_utoipa_app().configure(api::configure).split_for_parts().1
+}
+
+#[cfg(test)]
+mod tests {
+    use utoipa::openapi::{RefOr, Response};
+
+    use super::*;
+    use crate::http::route::ADDED;
+
+    /// Compares the document in docs/ with the routes. `UPDATE_OPENAPI=1` writes it, so that the difference can be
+    /// reviewed.
+    #[test]
+    fn the_openapi_document_is_that_of_the_routes() {
+        let mut api = openapi();
+        api.info.title = "Flotilla's additions to the OCI Distribution API".into();
+        api.info.version = env!("CARGO_PKG_VERSION").into();
+        api.info.description = Some("docs/api.md explains the routes.".into());
+        api.info.license = None;
+        api.info.contact = None;
+        for item in api.paths.paths.values_mut() {
+            let operations = [&mut item.get, &mut item.put, &mut item.post, &mut item.delete];
+            for operation in operations.into_iter().flatten() {
+                let error = |text: &str| RefOr::T(Response::new(text));
+                let others = operation.responses.responses.entry("4XX".into());
+                others.or_insert_with(|| error("An error in the form of the OCI Distribution Specification"));
+                let failures = operation.responses.responses.entry("5XX".into());
+                failures.or_insert_with(|| {
+                    error("An error in the same form; 503 with `Retry-After` if a retry may succeed")
+                });
+            }
+        }
+        let routes = api.to_pretty_json().unwrap() + "\n";
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/openapi.json");
+        if std::env::var_os("UPDATE_OPENAPI").is_some() {
+            std::fs::write(&path, &routes).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), routes);
+    }
+
+    /// Every new route must declare who may use it and when it is available.
+    #[test]
+    fn every_registered_route_declares_its_permission_and_when_it_answers() {
+        let registered: Vec<_> = openapi()
+            .paths
+            .paths
+            .into_iter()
+            .map(|(path, item)| {
+                let operations = [
+                    ("GET, HEAD", item.get.is_some()),
+                    ("PUT", item.put.is_some()),
+                    ("POST", item.post.is_some()),
+                    ("DELETE", item.delete.is_some()),
+                ];
+                let methods: Vec<_> =
+                    operations.into_iter().filter_map(|(name, is_there)| is_there.then_some(name)).collect();
+                (path, methods.join(", "))
+            })
+            .collect();
+        let mut declared: Vec<_> = ADDED.iter().map(|added| (added.path.to_owned(), added.allow())).collect();
+        declared.sort();
+        assert_eq!(registered, declared);
+    }
+}

@@ -1,0 +1,271 @@
+//! What clients are told about an image.
+
+use flotilla_raft::Tag;
+use flotilla_storage::{Digest, StorageError};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Examiner;
+use super::answers::{ListedFinding, ListedPackage, WantedRows};
+use super::attached_file::{AttachedFile, ReportList};
+use super::attachments::{Attachments, PlacedFile};
+use super::search::Wanted;
+use super::summary::{ImageSummary, platform_name};
+use crate::documents::demand::{APPROVAL, short_type};
+use crate::registry::image::TITLE;
+use crate::registry::view::Repository;
+use crate::trust::scans::{Build, SeverityCounts};
+use crate::trust::signatures::formats::Layer;
+use crate::values::timestamp::rfc3339;
+
+/// The most tags of an image that are named.
+const TAGS_MAX: usize = 20;
+
+/// The most characters of the name of a file.
+const TITLE_MAX: usize = 200;
+
+/// What is known about an image.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Inspection {
+    pub(crate) repository: String,
+    #[schema(value_type = String)]
+    pub(crate) digest: Digest,
+    /// Up to 20 of its tags.
+    pub(crate) tags: Vec<String>,
+    /// `image`, `Helm chart`, `model` or `other`.
+    pub(crate) kind: String,
+    /// From its annotations or labels; empty if it has none.
+    pub(crate) description: String,
+    pub(crate) platforms: Vec<String>,
+    /// The size of its blobs for all platforms, in bytes; null if its manifest is very large.
+    pub(crate) bytes: Option<u64>,
+    /// When its tag was last pushed, or else the image itself, in RFC 3339 format.
+    pub(crate) pushed: String,
+    /// Who pushed its tag. Empty for a digest, and for clients that have not logged in.
+    pub(crate) pushed_by: String,
+    /// The block that stops it or one of its platforms, with the reason; null if there is none.
+    pub(crate) blocked: Option<String>,
+    /// When a client last asked for it, to the hour, in RFC 3339 format; null if no pull is recorded.
+    pub(crate) last_pulled: Option<String>,
+    /// The workloads and pods that use it. Null without the permission `audit`, or if that is not known.
+    pub(crate) used_by: Option<Vec<String>>,
+    /// Why it is not known what uses it.
+    pub(crate) use_unknown: Option<String>,
+    /// What its annotations or labels claim about its source.
+    pub(crate) labelled_build: Option<Build>,
+    /// The verified ones first, and then the newest.
+    pub(crate) attachments: Vec<Attachment>,
+    /// How many are left out because there are newer ones.
+    pub(crate) older_attachments: u64,
+    /// Why some attachments may be missing; null if all were read.
+    pub(crate) unread: Option<String>,
+    /// The platforms for which there is no complete scan, or a scan that could not be read. An image without a platform is called `this image`.
+    pub(crate) unscanned: Vec<String>,
+    /// Why there may be findings that no current scan lists; null if all scans were read.
+    #[serde(default)]
+    pub(crate) findings_gap: Option<String>,
+    /// Why there may be packages that no current report lists; null if all lists of packages were read.
+    #[serde(default)]
+    pub(crate) packages_gap: Option<String>,
+    /// Only if asked for: the findings of the current scans. The verified ones come first, and then the worst.
+    pub(crate) findings: Vec<ListedFinding>,
+    /// Only if asked for: the packages in the current reports.
+    pub(crate) packages: Vec<ListedPackage>,
+    /// Whether there are more findings than in the list.
+    pub(crate) has_more_findings: bool,
+    pub(crate) has_more_packages: bool,
+}
+
+/// What an attachment is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum AttachmentRole {
+    Signature,
+    Provenance,
+    Scan,
+    Sbom,
+    Other,
+}
+
+/// A signature, a report or another file that is attached to an image.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Attachment {
+    pub(crate) role: AttachmentRole,
+    /// Such as `SBOM (SPDX)`.
+    pub(crate) title: String,
+    /// Such as `linux/arm64` or `its index`; empty if it is about the whole image.
+    pub(crate) about: String,
+    /// The repository that holds it.
+    pub(crate) repository: String,
+    #[schema(value_type = String)]
+    pub(crate) manifest: Digest,
+    /// Its content; null if its manifest has no layers.
+    #[schema(value_type = Option<String>)]
+    pub(crate) blob: Option<Digest>,
+    /// The size of that blob in bytes.
+    pub(crate) bytes: u64,
+    /// The type of its in-toto statement; empty if it has none.
+    pub(crate) statement_type: String,
+    /// When it was made, or else pushed, in RFC 3339 format.
+    pub(crate) time: String,
+    /// Whether it is a scan or an SBOM that does not say when it was made. Then `time` is when it was attached.
+    #[serde(default)]
+    pub(crate) is_undated: bool,
+    /// The signers of this registry who have signed it, or a manifest that contains it. If there are none, it is only a claim.
+    pub(crate) signers: Vec<String>,
+    /// Whether it has a signature of its own, by anybody.
+    pub(crate) is_signed: bool,
+    /// The identity in its certificate, if it is keyless.
+    pub(crate) identity: Option<String>,
+    /// Whether a trusted root has verified that certificate.
+    pub(crate) is_certified: bool,
+    /// Why it does not count.
+    pub(crate) objection: Option<String>,
+    /// The program that wrote it; empty if it does not say.
+    pub(crate) tool: String,
+    /// Null unless it is a scan.
+    pub(crate) findings: Option<SeverityCounts>,
+    /// How many packages it lists; null if it has no such list.
+    pub(crate) packages: Option<u64>,
+    /// What it, or its certificate, says about the build.
+    pub(crate) build: Option<Build>,
+    /// Whether some of its entries could not be read.
+    pub(crate) is_partial: bool,
+    /// Whether it is a scan or an SBOM that no newer one has replaced.
+    pub(crate) is_current: bool,
+}
+
+impl Examiner {
+    /// Describes an image, except for what uses it. `tag` is the one by which it was named.
+    ///
+    /// # Errors
+    /// Damaged data.
+    pub(crate) fn inspect(
+        &self,
+        repository: &Repository,
+        (tag, digest): (Option<&Tag>, Digest),
+        wanted: Wanted,
+        listing: &WantedRows,
+    ) -> Result<Inspection, StorageError> {
+        let (name, registry) = (repository.name(), self.registry());
+        let mut found = self.attachments(Some(name), digest, wanted);
+        let (findings, has_more_findings) = self.findings(&mut found, listing);
+        let (packages, has_more_packages) = self.packages(&mut found, listing);
+        let (mut blocked, mut pulled_ms) = (None, None);
+        for part in repository.images().digests(digest)? {
+            let refusal = self.shared.oci.block_refusal(&part)?;
+            let of_part = |refusal| if part == digest { refusal } else { format!("{refusal} (one of its platforms)") };
+            blocked = blocked.or(refusal.map(of_part));
+            let noted_ms = self.shared.upkeep.pulls().has(name, &part).then(|| self.shared.consensus.now_ms());
+            pulled_ms = pulled_ms.max(noted_ms).max(registry.pulled_ms(name, &part)?);
+        }
+        let (tagged, stored) =
+            (tag.map(|tag| repository.tag(tag)).transpose()?.flatten(), repository.manifest(&digest)?);
+        let (about, summary) = (self.about(name, &digest), ImageSummary::of(repository, &digest)?);
+        let has_scan = |part: &Digest| found.all.iter().any(|one| one.has_current_findings && one.covers(part));
+        let has_gap = |part: &Digest| found.gap(ReportList::Findings, &[*part]).is_some();
+        let unscanned = found.platforms.iter().filter(|(part, _)| !has_scan(part) || has_gap(part));
+        let parts = Vec::from_iter(found.platforms.iter().map(|(part, _)| *part));
+        // Names may be e-mail addresses.
+        let is_anonymous = self.view.as_ref().is_some_and(|view| view.client().is_anonymous());
+        let mut builds = Vec::from_iter(self.outlines(name, &digest).iter().filter_map(|it| it.build.clone()));
+        builds.sort_by_key(|build| build.commit.is_empty());
+        Ok(Inspection {
+            repository: name.to_string(),
+            digest,
+            tags: repository.tags_of(&digest, None, TAGS_MAX)?.into_iter().map(String::from).collect(),
+            kind: about.artifact.kind().to_owned(),
+            description: about.description,
+            platforms: summary.platforms,
+            bytes: summary.bytes,
+            pushed: rfc3339(tagged.as_ref().map(|it| it.time_ms).or(stored.map(|it| it.time_ms)).unwrap_or_default()),
+            pushed_by: tagged.filter(|_| !is_anonymous).map(|record| record.actor).unwrap_or_default(),
+            blocked,
+            last_pulled: pulled_ms.map(rfc3339),
+            used_by: None,
+            use_unknown: None,
+            labelled_build: builds.into_iter().next(),
+            attachments: found.all.iter().map(|one| Attachment::of(one, &found, digest)).collect(),
+            older_attachments: found.older,
+            unscanned: unscanned.map(|(_, it)| platform_name(it.as_ref()).unwrap_or("this image".to_owned())).collect(),
+            findings_gap: found.gap(ReportList::Findings, &parts),
+            packages_gap: found.gap(ReportList::Packages, &parts),
+            unread: found.unread,
+            findings,
+            packages,
+            has_more_findings,
+            has_more_packages,
+        })
+    }
+}
+
+impl Attachment {
+    fn of(placed: &PlacedFile, all: &Attachments, image: Digest) -> Self {
+        let file = &placed.file;
+        let report = file.report.as_deref().cloned().unwrap_or_default();
+        let certificate = file.statement.as_ref().and_then(|statement| statement.certificate.as_ref());
+        // The certificate of a scan is that of the job that scanned.
+        let certified_build = certificate.filter(|_| file.is_signature()).and_then(|certificate| {
+            let claim = |name| certificate.claims.get(name).map_or("", String::as_str);
+            Build::new(claim("repository"), claim("commit"), claim("workflow")).filter(|it| !it.commit.is_empty())
+        });
+        let (role, title) = named(file);
+        let has_statement = file.statement.is_some() || !report.statement_type.is_empty();
+        Self {
+            role,
+            title,
+            about: placed.about(all, image),
+            repository: file.repository.to_string(),
+            manifest: file.manifest,
+            blob: file.layer.as_ref().map(|layer| layer.digest),
+            bytes: file.layer.as_ref().map_or(0, |layer| layer.size),
+            statement_type: if has_statement && role != AttachmentRole::Signature {
+                file.kind().to_owned()
+            } else {
+                String::new()
+            },
+            time: rfc3339(file.time_ms()),
+            is_undated: file.is_undated(),
+            signers: file.signers.clone(),
+            is_signed: file.layer.as_ref().and_then(Layer::of).is_some(),
+            identity: certificate.map(|certificate| certificate.identity.clone()),
+            is_certified: file.statement.as_ref().is_some_and(|statement| statement.is_certified()),
+            objection: file.objection.clone(),
+            tool: report.tool,
+            findings: report.findings,
+            packages: report.packages,
+            build: report.build.or(certified_build),
+            is_partial: report.is_partial,
+            is_current: placed.has_current_findings || (role == AttachmentRole::Sbom && placed.has_current_packages),
+        }
+    }
+}
+
+/// What a file is, by its content or else by its labels.
+fn named(file: &AttachedFile) -> (AttachmentRole, String) {
+    let report = file.report.as_deref().cloned().unwrap_or_default();
+    let is_signed = file.layer.as_ref().and_then(Layer::of).is_some();
+    let name = file.layer.as_ref().map(|layer| layer.annotation(TITLE)).filter(|name| !name.is_empty());
+    match short_type(file.kind()) {
+        _ if report.findings.is_some() => (AttachmentRole::Scan, format!("Scan ({})", report.format)),
+        _ if report.packages.is_some() && report.format != "Trivy" => {
+            (AttachmentRole::Sbom, format!("SBOM ({})", report.format))
+        }
+        _ if report.format == "SLSA" => (AttachmentRole::Provenance, "Provenance (SLSA)".to_owned()),
+        kind if kind == APPROVAL || (kind.is_empty() && is_signed) => {
+            (AttachmentRole::Signature, "Signature".to_owned())
+        }
+        kind if kind == "vuln" || report.format == "Trivy" => {
+            (AttachmentRole::Scan, "Scan without a readable result".to_owned())
+        }
+        _ if report.format.is_empty() && file.is_labelled_as(ReportList::Findings) => {
+            (AttachmentRole::Scan, "Scan without a readable result".to_owned())
+        }
+        "" => {
+            let of_layer = file.layer.as_ref().map(|layer| layer.media_type.as_str()).unwrap_or("Attachment");
+            let kind = if file.label.media_type.is_empty() { of_layer } else { &file.label.media_type };
+            (AttachmentRole::Other, name.unwrap_or(kind).chars().take(TITLE_MAX).collect())
+        }
+        kind => (AttachmentRole::Other, format!("Attestation ({kind})")),
+    }
+}

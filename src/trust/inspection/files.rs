@@ -1,0 +1,161 @@
+//! Reads manifests and reports, within the memory and the time of a request.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Examiner, ReportKey, Unread};
+use crate::http::error::{Code, HttpError};
+use crate::http::memory::Share;
+use crate::registry::image::{Descriptor, Manifest};
+use crate::registry::view::Repository;
+use crate::trust::scans::{self, Question, Report, ReportSummary, Tables};
+use crate::trust::signatures::formats::{Format, Layer, SIZE_MAX, payload};
+use crate::trust::signatures::search::Files;
+
+/// The memory for parsing a manifest or a configuration, and a report, as a multiple of its size.
+pub(super) const DOCUMENT_MEMORY: usize = 12;
+const REPORT_MEMORY: usize = 1 + scans::KEPT_PER_BYTE;
+
+/// The most rows of one report that answer a question.
+const ANSWERS_MAX: usize = 100;
+
+impl Files for Examiner {
+    fn read(&self, digest: &Digest, size: u64, factor: usize) -> Result<(Bytes, Share), String> {
+        let deadline = self.waiter.deadline;
+        // A timeout polls once, which would begin every read.
+        if Instant::now() >= deadline {
+            return Err(Unread::late().0);
+        }
+        let read = async {
+            let bytes = usize::try_from(size).unwrap_or(usize::MAX).saturating_mul(factor);
+            let mut waiting = pin!(self.shared.memory.wait(bytes));
+            let memory = match futures::poll!(&mut waiting) {
+                std::task::Poll::Ready(memory) => memory,
+                std::task::Poll::Pending if self.waiter.step_aside().is_zero() => return Err(Unread::late().0),
+                std::task::Poll::Pending => waiting.await,
+            };
+            let memory = memory.map_err(|error| error.message())?;
+            Ok((self.shared.oci.read_file(digest, size).await.map_err(|error| error.message())?, memory))
+        };
+        self.runtime.block_on(async { timeout_at(deadline, read).await }).map_err(|_| Unread::late().0)?
+    }
+
+    fn begin_waiting(&self) -> Option<Duration> {
+        Some(self.waiter.step_aside())
+    }
+}
+
+impl Examiner {
+    fn with_content<T>(
+        &self,
+        digest: &Digest,
+        size: u64,
+        factor: usize,
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, Unread> {
+        if let Some(body) = self.registry().body(digest)? {
+            return Ok(read(&body));
+        }
+        let (body, _memory) = self.read(digest, size, factor).map_err(Unread)?;
+        Ok(read(&body))
+    }
+
+    /// A manifest; `None` if the repository does not have it.
+    pub(super) fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Manifest>, Unread> {
+        let record = self.registry().manifest(repository, digest)?;
+        record.map(|record| self.with_content(digest, record.size, DOCUMENT_MEMORY, Manifest::read)).transpose()
+    }
+
+    /// What `read` makes of a blob; `None` if it has more than `limit` bytes.
+    pub(super) fn with_blob<T>(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        (limit, factor): (u64, usize),
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>, Unread> {
+        let size = self.size(repository, digest)?;
+        (size <= limit).then(|| self.with_content(digest, size, factor, read)).transpose()
+    }
+
+    /// A manifest may name blobs of other repositories, so this comes before any remembered result.
+    fn size(&self, repository: &RepositoryName, blob: &Digest) -> Result<u64, Unread> {
+        let link = self.registry().link(repository, blob)?;
+        Ok(link.ok_or_else(|| Unread(format!("the blob {blob} is not stored here")))?.size)
+    }
+
+    fn report(&self, repository: &RepositoryName, (digest, format): ReportKey) -> Result<Report, Unread> {
+        // Only what is signed counts: anybody can add fields beside the payload of an envelope.
+        let read = |content: &[u8]| match format {
+            Some(format) => scans::read(&payload(format, content).unwrap_or_default()),
+            None => scans::read(content),
+        };
+        Ok(self.with_blob(repository, &digest, (SIZE_MAX, REPORT_MEMORY), read)?.unwrap_or_default())
+    }
+
+    /// What the report in a layer says, in short.
+    pub(super) fn summary(
+        &self,
+        repository: &RepositoryName,
+        layer: &Descriptor,
+    ) -> Result<Arc<ReportSummary>, Unread> {
+        self.size(repository, &layer.digest)?;
+        let key = key_of(layer);
+        self.shared.summaries.get(&key, &self.waiter, || {
+            let Report { summary, tables, .. } = self.report(repository, key)?;
+            let build = summary.build.as_ref().map_or(0, |build| build.source.len() + build.workflow.len());
+            let named = build + size_of_val(summary.image.as_slice());
+            let (bytes, table_bytes) = (named + summary.statement_type.len() + summary.tool.len(), tables.bytes());
+            self.shared.tables.put(key, tables, table_bytes);
+            Ok((summary, bytes))
+        })
+    }
+
+    /// The tables of a layer whose [summary](Examiner::summary) has been read.
+    pub(super) fn tables(&self, repository: &RepositoryName, layer: &Descriptor) -> Result<Arc<Tables>, Unread> {
+        let key = key_of(layer);
+        self.shared.tables.get(&key, &self.waiter, || Ok(with_size(self.report(repository, key)?.tables)))
+    }
+
+    /// Those of their rows that answer a question.
+    pub(super) fn rows_for(
+        &self,
+        repository: &RepositoryName,
+        layer: &Descriptor,
+        question: &Question,
+    ) -> Result<Arc<Tables>, Unread> {
+        let answer = || Ok(with_size(self.tables(repository, layer)?.answer(question, ANSWERS_MAX)));
+        self.shared.answers.get(&(key_of(layer), question.clone()), &self.waiter, answer)
+    }
+
+    /// The predicate of the statement in a blob, which may be in an envelope or a bundle.
+    ///
+    /// # Errors
+    /// 404 if it has none, 503 if it cannot be read.
+    pub(crate) fn predicate(&self, repository: &Repository, blob: &Digest) -> Result<Bytes, HttpError> {
+        let read = |content: &[u8]| {
+            let statement = [Format::Bundle, Format::Envelope].into_iter().find_map(|format| payload(format, content));
+            scans::predicate(statement.as_deref().unwrap_or(content))
+        };
+        let read = self.with_blob(repository.name(), blob, (SIZE_MAX, REPORT_MEMORY), read);
+        let predicate = read.map_err(|Unread(reason)| HttpError::unavailable(reason))?.flatten();
+        let predicate =
+            predicate.ok_or_else(|| HttpError::not_found(Code::BlobUnknown, "this blob is no attestation"))?;
+        self.shared.oci.lists.share().hold(predicate)
+    }
+}
+
+fn key_of(layer: &Descriptor) -> ReportKey {
+    (layer.digest, Layer::of(layer).map(|signed| signed.format()))
+}
+
+fn with_size(tables: Tables) -> (Tables, usize) {
+    let bytes = tables.bytes();
+    (tables, bytes)
+}

@@ -1,0 +1,217 @@
+//! What is known about an image: who signed it, how it was built, and what scans and SBOMs say (ADR 0024).
+//!
+//! [`search`] finds what is attached to one manifest and verifies it, [`attachments`] does that for a whole image and decides
+//! which reports count, and [`description`] and [`facts`] put the result into words. Everything is read on request and only
+//! remembered in memory. Nothing here asks an upstream, or affects a pull or an admission.
+
+mod about;
+mod answers;
+mod attached_file;
+mod attachments;
+mod description;
+mod facts;
+mod files;
+mod gaps;
+mod memo;
+mod old_scans;
+mod outline;
+mod search;
+mod series;
+mod summary;
+mod waiting;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_raft::{Consensus, Registry, RepositoryName, Tag, WholeState as _};
+use flotilla_storage::{Digest, StorageError};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::access::fairness;
+use crate::documents::access::Permission;
+use crate::documents::signer::Signer;
+use crate::http::error::{HttpError, blocking_in_turn};
+use crate::http::memory::Budget;
+use crate::registry::maintenance::Upkeep;
+use crate::registry::oci::Oci;
+use crate::registry::view::View;
+use crate::trust::scans::{Question, ReportSummary, Tables};
+use crate::trust::signatures::VerifiedStatements;
+use crate::trust::signatures::formats::Format;
+pub(crate) use about::About;
+pub(crate) use answers::{ReportMatch, WantedRows};
+pub(crate) use description::{Attachment, AttachmentRole, Inspection};
+pub(crate) use facts::{Assurance, Fact};
+use memo::Memo;
+pub(crate) use old_scans::OldScans;
+use outline::Outline;
+use search::OlderFiles;
+pub(crate) use search::Wanted;
+pub(crate) use summary::{ImageSummary, platform_name};
+use waiting::{WAITING_MAX, Waiter};
+
+/// The most memory for reading and parsing, in bytes. It is not that of the webhooks, so that no page can delay a review.
+const READING_MAX: usize = 128 << 20;
+
+/// The most memory for the tables of reports, and for each other kind of result, in bytes.
+const TABLES_MAX: u64 = 32 << 20;
+const OTHERS_MAX: u64 = 8 << 20;
+
+/// How many verified signatures are remembered.
+const VERIFIED_MAX: usize = 20_000;
+
+/// How long a request about one image may read files.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(12);
+
+/// How much longer it may take for what is in memory.
+const EXTRA_TIME: Duration = Duration::from_secs(2);
+
+/// How long a request may read files.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Patience {
+    pub(crate) all: Duration,
+    /// For older reports that have never been read. It is shorter, so that those of one image leave time for the newest of others.
+    pub(crate) older: Duration,
+}
+
+impl From<Duration> for Patience {
+    fn from(all: Duration) -> Self {
+        Self { all, older: all / 2 }
+    }
+}
+
+/// A blob, and how it is signed.
+type ReportKey = (Digest, Option<Format>);
+
+/// Inspects images. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Inspector(Arc<InspectorInner>);
+
+struct InspectorInner {
+    consensus: Consensus,
+    oci: Arc<Oci>,
+    upkeep: Upkeep,
+    memory: Budget,
+    /// One permit for each request that may wait for another.
+    waiting: Arc<Semaphore>,
+    verified: VerifiedStatements,
+    older_files: OlderFiles,
+    hasher: RandomState,
+    summaries: Memo<ReportKey, ReportSummary>,
+    tables: Memo<ReportKey, Tables>,
+    /// These stay when the tables of all images that run do not fit into memory.
+    answers: Memo<(ReportKey, Question), Tables>,
+    outlines: Memo<(RepositoryName, Digest), Outline>,
+    /// By the size of the repository and the time of its last push.
+    newest_tags: Memo<(RepositoryName, u64, u64), Option<Tag>>,
+}
+
+impl Inspector {
+    pub(crate) fn new(consensus: Consensus, oci: Arc<Oci>, upkeep: Upkeep) -> Self {
+        Self(Arc::new(InspectorInner {
+            consensus,
+            oci,
+            upkeep,
+            memory: Budget::new(READING_MAX),
+            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            older_files: OlderFiles::default(),
+            hasher: RandomState::new(),
+            verified: VerifiedStatements::up_to(VERIFIED_MAX),
+            summaries: Memo::new(OTHERS_MAX),
+            tables: Memo::new(TABLES_MAX),
+            answers: Memo::new(OTHERS_MAX),
+            outlines: Memo::new(OTHERS_MAX),
+            newest_tags: Memo::new(OTHERS_MAX),
+        }))
+    }
+
+    /// Runs `work` on a blocking thread, with what a client may see. Files that cannot be read within `patience` count as
+    /// unknown. What was read is remembered, so the next request gets further.
+    ///
+    /// # Errors
+    /// Those of `work`, or 429 if the node is busy.
+    pub(crate) async fn examine<T: Send + 'static>(
+        &self,
+        view: &View,
+        patience: impl Into<Patience>,
+        work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
+    ) -> Result<T, HttpError> {
+        self.examine_for(Some(view.clone()), patience.into(), work).await
+    }
+
+    async fn examine_for<T: Send + 'static>(
+        &self,
+        view: Option<View>,
+        patience: Patience,
+        work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
+    ) -> Result<T, HttpError> {
+        let (shared, runtime) = (self.0.clone(), Handle::current());
+        let turn = fairness::turn().await?;
+        let examined = blocking_in_turn(None, move || {
+            let signers = shared.upkeep.documents().signers(shared.consensus.registry())?;
+            let signers_hash =
+                shared.hasher.hash_one(Vec::from_iter(signers.iter().map(|it| (&it.name, it.fingerprint()))));
+            let began = Instant::now();
+            let waiter = Waiter::new(turn, shared.waiting.clone(), began + patience.all);
+            let older_deadline = began + patience.older;
+            let examiner = Examiner { shared, view, signers, signers_hash, runtime, waiter, older_deadline };
+            // The turn ends when the result has been taken, so that results cannot pile up.
+            Ok::<_, HttpError>((work(&examiner)?, examiner.waiter))
+        });
+        Ok(examined.await?.0)
+    }
+}
+
+/// Reads images for one request. Its methods block.
+pub(crate) struct Examiner {
+    shared: Arc<InspectorInner>,
+    /// `None` for the node's own tasks.
+    view: Option<View>,
+    signers: Vec<Arc<Signer>>,
+    /// Changes with the names and the credentials of the signers.
+    signers_hash: u64,
+    runtime: Handle,
+    waiter: Waiter,
+    /// No older report is read for the first time after this.
+    older_deadline: Instant,
+}
+
+impl Examiner {
+    fn registry(&self) -> &Registry {
+        self.shared.consensus.registry()
+    }
+
+    fn sees(&self, repository: &RepositoryName) -> bool {
+        self.view.as_ref().is_none_or(|view| view.sees(repository) || view.client().may(Permission::Audit, None))
+    }
+
+    fn check_time(&self) -> Result<(), Unread> {
+        if Instant::now() < self.waiter.deadline + EXTRA_TIME { Ok(()) } else { Err(Unread::late()) }
+    }
+
+    fn check_time_for_older(&self) -> Result<(), Unread> {
+        if Instant::now() < self.older_deadline {
+            return Ok(());
+        }
+        Err(Unread("there was not enough time for its older reports; ask again".to_owned()))
+    }
+}
+
+/// Why something cannot be read now.
+#[derive(Debug, Clone)]
+struct Unread(String);
+
+impl Unread {
+    fn late() -> Self {
+        Self("there was not enough time; ask again".to_owned())
+    }
+}
+
+impl From<StorageError> for Unread {
+    fn from(error: StorageError) -> Self {
+        Self(error.to_string())
+    }
+}

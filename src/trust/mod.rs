@@ -1,0 +1,8 @@
+//! What is known about an image, and who vouches for it. [`signatures`] verifies signatures and attestations, [`scans`] reads scans,
+//! SBOMs and records of builds, and [`inspection`] puts both together for people.
+//!
+//! It **never** decides whether an image may run: `admission/` does. It never asks another server, not even a transparency log.
+
+pub(crate) mod inspection;
+pub(crate) mod scans;
+pub(crate) mod signatures;
