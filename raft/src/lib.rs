@@ -17,6 +17,7 @@ pub mod consensus;
 #[cfg(test)]
 mod consensus_tests;
 mod cursor;
+mod document_kind;
 pub mod json;
 pub mod level;
 pub mod machine;
@@ -57,6 +58,7 @@ pub use consensus::{
     RemoveError, Search, ServeError, StartError, Stopped, WholeState, replaced_by,
 };
 pub use cursor::{Cursor, Gap, Place, Stall};
+pub use document_kind::DocumentKind;
 pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, SurplusRecord, SurplusRecords, ZONE_MAX};
 pub use names::{DocumentName, InvalidName, RepositoryName, Tag};

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
+use crate::document_kind::DocumentKind;
+
 /// The longest repository name in bytes. The specification says that many clients limit host and name together to 255;
 /// all registries in use have this limit.
 pub const REPOSITORY_NAME_MAX: usize = 255;
@@ -162,21 +164,36 @@ impl fmt::Debug for Tag {
     }
 }
 
-/// The full name of a document: `KIND/NAME`, as in `policy/production`. There is only one document each of the kinds
-/// `settings`, `access` and `retention`: it is called `default`, and the name may be left out. Each part is a DNS
+/// The full name of a document: `KIND/NAME`, as in `policy/production`. For the kinds `settings`, `access`,
+/// `retention` and `revocations`, the name `default` may be left out. Each part is a DNS
 /// subdomain, as names in Kubernetes are (RFC 1123).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DocumentName(Arc<str>);
 
 impl DocumentName {
+    /// The name `KIND/NAME`.
+    pub fn new(kind: DocumentKind, name: &str) -> Result<Self, InvalidName> {
+        format!("{kind}/{name}").parse()
+    }
+
+    /// The name `KIND/default`.
+    pub fn default_of(kind: DocumentKind) -> Self {
+        Self(format!("{kind}/default").into())
+    }
+
     /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// The kind of the document.
-    pub fn kind(&self) -> &str {
+    pub fn kind(&self) -> DocumentKind {
+        DocumentKind::from_text(self.kind_text())
+    }
+
+    /// The first part of the name, also if it is not a kind that this release knows.
+    pub fn kind_text(&self) -> &str {
         self.0.split_once('/').map_or(&*self.0, |(kind, _)| kind)
     }
 
@@ -190,8 +207,11 @@ impl FromStr for DocumentName {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        let only = matches!(text, "settings" | "access" | "retention" | "revocations").then_some((text, "default"));
-        let (kind, name) = text.split_once('/').or(only).ok_or(InvalidName::Document)?;
+        let (kind, name) = match text.split_once('/') {
+            Some(parts) => parts,
+            None if DocumentKind::from_text(text).has_default() => (text, "default"),
+            None => return Err(InvalidName::Document),
+        };
         match is_subdomain(kind) && is_subdomain(name) {
             true => Ok(Self(format!("{kind}/{name}").into())),
             false => Err(InvalidName::Document),

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 pub use self::followers::{FollowerIdentity, FollowerRecord, FollowersAction};
 pub use self::lead::Lead;
+use crate::document_kind::DocumentKind;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::provenance::CopyOrigin;
 use crate::tag_push::TagPush;
@@ -18,7 +19,7 @@ pub(crate) const ERAS_MAX: usize = 1000;
 
 /// Whether a document is among those that a follower copies with `accounts`, and that it then cannot change.
 pub fn is_account_document(name: &DocumentName) -> bool {
-    matches!(name.kind(), "user" | "robot" | "issuer" | "access")
+    matches!(name.kind(), DocumentKind::User | DocumentKind::Robot | DocumentKind::Issuer | DocumentKind::Access)
 }
 
 /// Some repositories: names, `PATH/**`, or `**`. Unlike arbitrary patterns, these can be compared with each other.

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
+use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 
 /// The most fingerprints that are kept of one account. Beyond that, it loses its own oldest ones.
@@ -169,13 +170,16 @@ const HOLDERS_MAX: usize = 100;
 
 /// Whether the secrets of this account are tokens, which say by themselves who logs in.
 pub fn has_tokens(account: &DocumentName) -> bool {
-    account.kind() == "robot"
+    account.kind() == DocumentKind::Robot
 }
 
 /// Whether a change of this document can end a secret or bring one back. From [`crate::level::ENDED_SECRETS`] on, only
 /// [`crate::Command::ChangeAccounts`] changes such a document.
 pub fn affects_secrets(document: &DocumentName) -> bool {
-    matches!(document.kind(), "user" | "robot" | "issuer" | "revocations")
+    matches!(
+        document.kind(),
+        DocumentKind::User | DocumentKind::Robot | DocumentKind::Issuer | DocumentKind::Revocations
+    )
 }
 
 /// The secrets that these accounts cannot get in one change. An account can always keep what it has.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::secrets::Fingerprint;
-use flotilla_raft::{Registry, RepositoryName};
+use flotilla_raft::{DocumentKind, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
@@ -20,7 +20,8 @@ use crate::documents::revocations::Revocations;
 use crate::peers::secret::Secret;
 
 /// The kinds of documents that are read here.
-pub(super) const KINDS: [&str; 5] = ["access", "user", "robot", "issuer", "revocations"];
+pub(super) const KINDS: [DocumentKind; 5] =
+    [DocumentKind::Access, DocumentKind::User, DocumentKind::Robot, DocumentKind::Issuer, DocumentKind::Revocations];
 
 /// Who sent a request.
 #[derive(Debug, Default, PartialEq, Eq)]

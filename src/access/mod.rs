@@ -227,7 +227,7 @@ impl Access {
     /// The revision of the last change to an account or access rule.
     fn changed(&self) -> Result<u64, StorageError> {
         let registry = self.0.consensus.registry();
-        KINDS.iter().try_fold(0, |changed, kind| Ok(registry.kind_revision(kind)?.max(changed)))
+        KINDS.iter().try_fold(0, |changed, kind| Ok(registry.kind_revision(*kind)?.max(changed)))
     }
 
     async fn accounts(&self) -> Result<Arc<Accounts>, StorageError> {

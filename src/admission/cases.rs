@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{DocumentKind, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ impl Case {
         let text = |name: &str| text::read(&folder.join(name));
         let policies = text(POLICY)?;
         let policies = parse_all(&policies).context(POLICY)?;
-        if let Some(other) = policies.iter().find(|document| document.name.kind() != "policy") {
+        if let Some(other) = policies.iter().find(|document| document.name.kind() != DocumentKind::Policy) {
             bail!("{POLICY}: {} is not a policy; settings belong in {STATE}, and so do signatures", other.name);
         }
         let policies = policies.iter().map(|document| Policy::parse(&document.text, 0));

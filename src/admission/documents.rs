@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_raft::{DocumentName, Registry};
+use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 
@@ -62,8 +62,8 @@ impl Documents {
     /// # Errors
     /// The data is damaged.
     pub(super) fn changed(registry: &Registry) -> Result<u64, StorageError> {
-        let kinds = ["policy", "settings", "block", "signer"];
-        kinds.iter().try_fold(0, |changed, kind| Ok(registry.kind_revision(kind)?.max(changed)))
+        let kinds = [DocumentKind::Policy, DocumentKind::Settings, DocumentKind::Block, DocumentKind::Signer];
+        kinds.iter().try_fold(0, |changed, kind| Ok(registry.kind_revision(*kind)?.max(changed)))
     }
 
     /// The documents that were in force at an applied revision.
@@ -72,7 +72,7 @@ impl Documents {
     /// The data is damaged, an enforced policy depends on unreadable settings, or the initial policies
     /// are not in force yet.
     pub(crate) fn at(&self, registry: &Registry, revision: u64) -> Result<Compiled, NoDocuments> {
-        if self.are_expected && registry.kind_revision("policy")? == 0 {
+        if self.are_expected && registry.kind_revision(DocumentKind::Policy)? == 0 {
             return Err(NoDocuments::NotYet);
         }
         let changed = Self::changed(registry)?;
@@ -132,19 +132,19 @@ impl Documents {
         let (mut blocks, mut signers) = (compiled.blocks.all.clone(), Vec::clone(&compiled.signers));
         for Document { name, text, .. } in documents {
             match name.kind() {
-                "policy" => replace(&mut policies, Policy::parse(text, 0)?, |policy| &policy.name),
-                "block" => replace(&mut blocks, Block::parse(text)?.into(), |block| &block.name),
-                "signer" => replace(&mut signers, Signer::parse(text)?.into(), |signer| &signer.name),
-                "settings" => compiled.rules = self.rules_of(&Settings::parse(text)?),
+                DocumentKind::Policy => replace(&mut policies, Policy::parse(text, 0)?, |policy| &policy.name),
+                DocumentKind::Block => replace(&mut blocks, Block::parse(text)?.into(), |block| &block.name),
+                DocumentKind::Signer => replace(&mut signers, Signer::parse(text)?.into(), |signer| &signer.name),
+                DocumentKind::Settings => compiled.rules = self.rules_of(&Settings::parse(text)?),
                 _ => {}
             }
         }
         for name in deleted {
             match name.kind() {
-                "policy" => policies.retain(|policy| policy.name != name.name()),
-                "block" => blocks.retain(|block| block.name != name.name()),
-                "signer" => signers.retain(|signer| signer.name != name.name()),
-                "settings" => compiled.rules = self.rules_of(&Settings::default()),
+                DocumentKind::Policy => policies.retain(|policy| policy.name != name.name()),
+                DocumentKind::Block => blocks.retain(|block| block.name != name.name()),
+                DocumentKind::Signer => signers.retain(|signer| signer.name != name.name()),
+                DocumentKind::Settings => compiled.rules = self.rules_of(&Settings::default()),
                 _ => {}
             }
         }

@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentName, level};
+use flotilla_raft::{DocumentKind, DocumentName, level};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -125,7 +125,7 @@ async fn change_password(
     let new = password::parse(&new).and_then(password::long_enough).map_err(refused)?;
     // Before the password is verified: if the account changes afterwards, the condition below fails.
     node.consensus.read_barrier().await?;
-    let document: DocumentName = format!("user/{name}").parse()?;
+    let document = DocumentName::new(DocumentKind::User, name)?;
     let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
     let wrong = || HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "the current password is wrong");
     let (revision, text) = stored.ok_or_else(wrong)?;
@@ -187,7 +187,8 @@ async fn add_revocation(node: &Node, user: &str) -> Result<u64, HttpError> {
     if node.consensus.level() >= level::ENDED_SECRETS {
         return change(node, account_changes::revocation(&node.consensus, user).await.map_err(unavailable)?).await;
     }
-    let stored = text_at(node, &"revocations".parse()?, node.consensus.applied_index()).await?;
+    let stored =
+        text_at(node, &DocumentName::default_of(DocumentKind::Revocations), node.consensus.applied_index()).await?;
     let (revision, user, now_ms) =
         (stored.as_ref().map_or(0, |(revision, _)| *revision), user.to_owned(), node.consensus.now_ms());
     let documents = blocking_http(move || {

@@ -1,8 +1,8 @@
 //! The HTTP API for the sites that this one follows.
 
 use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
-use flotilla_raft::DocumentName;
 use flotilla_raft::json::Object;
+use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
@@ -146,5 +146,5 @@ async fn restore_roles(
 }
 
 fn document(name: &str) -> Result<DocumentName, HttpError> {
-    Ok(format!("follow/{name}").parse()?)
+    Ok(DocumentName::new(DocumentKind::Follow, name)?)
 }

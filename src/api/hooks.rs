@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
-use flotilla_raft::{Command, Cursor, DocumentName, Place};
+use flotilla_raft::{Command, Cursor, DocumentKind, DocumentName, Place};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_actix_web::service_config::ServiceConfig;
@@ -106,7 +106,7 @@ async fn skip_events(
 }
 
 async fn find(node: &Node, name: &str) -> Result<(DocumentName, Arc<Hook>, Cursor), HttpError> {
-    let document: DocumentName = format!("hook/{name}").parse()?;
+    let document = DocumentName::new(DocumentKind::Hook, name)?;
     node.consensus.read_barrier().await?;
     let (hooks, wanted) = (node.hooks.clone(), document.clone());
     let (hook, cursor) = blocking_http(move || hooks.find(&wanted)).await?.ok_or_else(|| unknown(&document))?;

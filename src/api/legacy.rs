@@ -4,7 +4,7 @@
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentCondition, DocumentName, WholeState as _};
+use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, WholeState as _};
 use flotilla_storage::StorageError;
 use serde_json::{Map, Value, json};
 use utoipa_actix_web::service_config::ServiceConfig;
@@ -65,7 +65,7 @@ async fn list_policies(node: web::Data<Node>) -> Result<HttpResponse, HttpError>
     let (registry, revision) = (node.consensus.registry().clone(), node.consensus.applied_index());
     let policies = blocking_http(move || {
         let mut policies = Vec::new();
-        for name in registry.document_names()?.into_iter().filter(|name| name.kind() == "policy") {
+        for name in registry.document_names()?.into_iter().filter(|name| name.kind() == DocumentKind::Policy) {
             let Some((began, version)) = registry.document_at(&name, revision)? else { continue };
             let policy = Policy::parse(version.text.as_deref().unwrap_or_default(), began);
             policies.push(json!({
@@ -200,7 +200,7 @@ fn done(revision: u64) -> HttpResponse {
 }
 
 fn policy(name: &str) -> Result<DocumentName, HttpError> {
-    Ok(format!("policy/{name}").parse()?)
+    Ok(DocumentName::new(DocumentKind::Policy, name)?)
 }
 
 /// Adds the `kind` to policies that have none. `---` separates several.

@@ -2,8 +2,8 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, put, web};
-use flotilla_raft::DocumentName;
 use flotilla_raft::json::Object;
+use flotilla_raft::{DocumentKind, DocumentName};
 use utoipa_actix_web::service_config::ServiceConfig;
 
 use super::documents::refused;
@@ -91,7 +91,7 @@ async fn put_report(
 
 /// The document of a cluster. The guard has only checked that the client may report for some cluster.
 fn permitted(request: &HttpRequest, name: &str) -> Result<DocumentName, HttpError> {
-    let (document, client) = (format!("cluster/{name}").parse()?, client(request)?);
+    let (document, client) = (DocumentName::new(DocumentKind::Cluster, name)?, client(request)?);
     if client.may(Permission::Report, Some(&name.parse()?)) {
         return Ok(document);
     }

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::json::Object;
 use flotilla_raft::second_site::{FollowRole, FollowerIdentity, SourcePosition};
-use flotilla_raft::{DocumentName, RepositoryName, level};
+use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, level};
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -325,7 +325,7 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
     if offer.is_current() {
         found.sources = offer.sources()?;
         found.origins = offer.origins()?;
-        found.ended = offer.registry.kind_revision("revocations")?;
+        found.ended = offer.registry.kind_revision(DocumentKind::Revocations)?;
     }
     Ok(found)
 }
@@ -339,7 +339,7 @@ fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, Sto
             found.digests.insert(name.clone(), content_digest(&name, &text));
         }
         if offer.is_current()
-            && name.kind() == "block"
+            && name.kind() == DocumentKind::Block
             && let Ok(block) = Block::parse(&text)
         {
             let mut tags = tags_that_have_left(&offer.registry, &block)?;

@@ -6,7 +6,7 @@ use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{Answer, Command, Outcome, RepositoryName, WholeState as _, actor, level};
+use flotilla_raft::{Answer, Command, DocumentKind, Outcome, RepositoryName, WholeState as _, actor, level};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -227,7 +227,7 @@ impl Fetcher {
     /// The manifests of a repository that are blocked, or contain one that is.
     fn blocked_in(&self, repository: &RepositoryName) -> Result<Vec<Digest>, StorageError> {
         let (registry, mut blocked, mut last) = (self.0.consensus.registry(), Vec::new(), None);
-        if registry.kind_revision("block")? == 0 {
+        if registry.kind_revision(DocumentKind::Block)? == 0 {
             return Ok(blocked);
         }
         loop {

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use flotilla_raft::{RepositoryName, WholeState as _};
+use flotilla_raft::{DocumentKind, RepositoryName, WholeState as _};
 use flotilla_storage::Digest;
 
 use super::{Cached, Fetcher};
@@ -27,7 +27,7 @@ impl Fetcher {
     ) -> Result<Option<String>, RemoteError> {
         let (consensus, registry) = (&self.0.consensus, self.0.consensus.registry());
         // Without a quorum, the review has a warning anyway.
-        if registry.kind_revision("block")? == 0 || !consensus.quorum_reachable() {
+        if registry.kind_revision(DocumentKind::Block)? == 0 || !consensus.quorum_reachable() {
             return Ok(None);
         }
         // Another node may have stored it a moment ago.

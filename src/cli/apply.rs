@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_raft::DocumentName;
+use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::json;
 use similar::TextDiff;
@@ -182,7 +182,7 @@ impl Apply {
             complain(format_args!("{name}: this deletes it, because the source no longer has it"));
             show_stopped_without(&self.node, name, &[]).await;
             is_asked = true;
-            deleted_rules.extend((name.kind() == "retention").then_some(name));
+            deleted_rules.extend((name.kind() == DocumentKind::Retention).then_some(name));
         }
         for Document { name, text: declared, .. } in documents {
             let plan = planned.iter().find(|change| change.document == *name);
@@ -206,7 +206,8 @@ impl Apply {
                 is_asked = true;
             }
             is_asked |= self.show(name, old.as_deref(), text);
-            new_rules.extend((old.as_ref() != Some(text) && name.kind() == "retention").then(|| text.clone()));
+            new_rules
+                .extend((old.as_ref() != Some(text) && name.kind() == DocumentKind::Retention).then(|| text.clone()));
             if old.as_ref() != Some(text) && decides_on_pods(name) {
                 deciding.push((name.clone(), text.clone()));
             }
@@ -267,7 +268,7 @@ impl Apply {
         }
         let removals = match old {
             // Applying revocations only adds to them.
-            Some(old) if name.kind() != "revocations" => removals::between(old, new),
+            Some(old) if name.kind() != DocumentKind::Revocations => removals::between(old, new),
             _ => Vec::new(),
         };
         for removal in &removals {

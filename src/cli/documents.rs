@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::ensure;
-use flotilla_raft::{DocumentName, InvalidName};
+use flotilla_raft::{DocumentKind, DocumentName, InvalidName};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
@@ -160,7 +160,7 @@ pub(super) async fn texts(node: &Node, what: Option<&str>, revision: Option<u64>
     let (DocumentVersions { revision, versions }, _) = node.get(&format!("/api/v1/documents{at}")).await?;
     let mut texts = Vec::new();
     for document in versions.into_iter().map(|version| version.document) {
-        if what.is_none_or(|what| what == document.kind() || what == document.as_str()) {
+        if what.is_none_or(|what| what == document.kind_text() || what == document.as_str()) {
             texts.push(text_at(node, &document, revision).await?);
         }
     }
@@ -201,7 +201,7 @@ impl Rollback {
                 Some(text) => show_removed_rules(&self.node, &self.document, text).await?,
                 None => false,
             };
-            let rules = Vec::from_iter(text.clone().filter(|_| self.document.kind() == "retention"));
+            let rules = Vec::from_iter(text.clone().filter(|_| self.document.kind() == DocumentKind::Retention));
             let removes = show_deletions(&self.node, rules, &[]).await || removes;
             let deciding = text.filter(|_| decides_on_pods(&self.document)).map(|text| (self.document.clone(), text));
             if (show_stopped(&self.node, Vec::from_iter(deciding)).await || removes) && !self.yes {
@@ -215,12 +215,12 @@ impl Rollback {
 impl Delete {
     fn run(self) -> anyhow::Result<()> {
         api::run(async {
-            let is_signer = self.document.kind() == "signer";
+            let is_signer = self.document.kind() == DocumentKind::Signer;
             let policies = if is_signer { texts(&self.node, Some("policy"), None).await? } else { Vec::new() };
-            let empty = format!("kind: {}", self.document.kind());
+            let empty = format!("kind: {}", self.document.kind_text());
             let removes = show_removed_rules(&self.node, &self.document, &empty).await?;
-            let rules = Vec::from_iter((self.document.kind() == "retention").then_some(&self.document));
-            let is_cluster = self.document.kind() == "cluster";
+            let rules = Vec::from_iter((self.document.kind() == DocumentKind::Retention).then_some(&self.document));
+            let is_cluster = self.document.kind() == DocumentKind::Cluster;
             if is_cluster {
                 complain(format_args!(
                     "{}: without it, retention and eviction may delete what this cluster runs",

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use flotilla_raft::DocumentKind;
 use reqwest::{Method, RequestBuilder, Response};
 use serde::Deserialize;
 
@@ -186,7 +187,7 @@ async fn print(node: &Node, path: &str) -> anyhow::Result<()> {
 async fn apply(file: &Path, node: &Node) -> anyhow::Result<()> {
     let policies = with_kind(&input::read_document(file)?);
     let checked = parse_stored(&policies).with_context(|| file.display().to_string())?;
-    let others = checked.iter().find(|document| document.name.kind() != "policy");
+    let others = checked.iter().find(|document| document.name.kind() != DocumentKind::Policy);
     anyhow::ensure!(!checked.is_empty() && others.is_none(), "{} must contain policies only", file.display());
     let done = node.send(Method::PUT, "/api/v1/documents", |request| request.body(policies)).await?;
     let DocumentChanges { changes, .. } = done.json().await?;

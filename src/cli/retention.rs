@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
-use flotilla_raft::DocumentName;
+use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Node, Query};
@@ -63,7 +63,8 @@ impl Plan {
             true => parse_stored(&text::read_stdin()?).context("standard input")?,
             false => files::read(&file)?,
         };
-        let rules = Vec::from_iter(documents.into_iter().filter(|document| document.name.kind() == "retention"));
+        let rules =
+            Vec::from_iter(documents.into_iter().filter(|document| document.name.kind() == DocumentKind::Retention));
         ensure!(!rules.is_empty(), "{} has no document with `kind: retention`", file.display());
         rules.iter().flat_map(|rules| &rules.flaw).for_each(|flaw| complain(format_args!("warning: {flaw}")));
         let body = crate::documents::join(rules.into_iter().map(|rules| rules.text));

@@ -11,13 +11,13 @@ use crate::documents::{join, parse_stored};
 
 /// Whether a change of this document can stop an image.
 pub(super) fn decides_on_pods(name: &DocumentName) -> bool {
-    matches!(name.kind(), "policy" | "signer" | "block" | "settings")
+    matches!(name.kind(), DocumentKind::Policy | DocumentKind::Signer | DocumentKind::Block | DocumentKind::Settings)
 }
 
 /// Prints the images in use that could not start again if these documents were applied. Returns whether there are any, or
 /// may be.
 pub(super) async fn show_stopped(node: &Node, changed: Vec<(DocumentName, String)>) -> bool {
-    let is_rule = changed.iter().any(|(name, _)| name.kind() != "settings");
+    let is_rule = changed.iter().any(|(name, _)| name.kind() != DocumentKind::Settings);
     let texts = changed.iter().map(|(_, text)| text.clone());
     !changed.is_empty() && show_preview(node, is_rule, |request| request.body(join(texts))).await
 }
@@ -35,9 +35,9 @@ pub(super) async fn show_stopped_without(node: &Node, name: &DocumentName, polic
         }
     }
     // Lifting a block stops nothing.
-    let may_stop = decides_on_pods(name) && name.kind() != "block";
+    let may_stop = decides_on_pods(name) && name.kind() != DocumentKind::Block;
     let fill = |request: RequestBuilder| request.query(&[("delete", name.as_str())]);
-    (may_stop && show_preview(node, name.kind() != "settings", fill).await) || is_needed
+    (may_stop && show_preview(node, name.kind() != DocumentKind::Settings, fill).await) || is_needed
 }
 
 /// `is_rule`: the change is about which images may run, so that silence would be taken for "nothing stops".

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use argon2::PasswordHash;
-use flotilla_raft::DocumentName;
 use flotilla_raft::secrets::{AccountSecret, Fingerprint};
+use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -207,14 +207,14 @@ fn check(name: &str, groups: &[String]) -> Result<(), InvalidDocument> {
 
 /// Whether a document is an account. These contain hashes of passwords.
 pub(crate) fn is_account(name: &DocumentName) -> bool {
-    matches!(name.kind(), "user" | "robot")
+    matches!(name.kind(), DocumentKind::User | DocumentKind::Robot)
 }
 
 /// The password or the tokens in a document; `None` if it is no valid account.
 pub(crate) fn secrets_in(name: &DocumentName, text: &str) -> Option<Vec<AccountSecret>> {
     match name.kind() {
-        "user" => Some(vec![User::parse(text).ok()?.secret()]),
-        "robot" => Some(Robot::parse(text).ok()?.secrets()),
+        DocumentKind::User => Some(vec![User::parse(text).ok()?.secret()]),
+        DocumentKind::Robot => Some(Robot::parse(text).ok()?.secrets()),
         _ => None,
     }
 }
@@ -230,7 +230,7 @@ pub(crate) fn account_secret(name: &str, hash: &[u8]) -> AccountSecret {
 
 /// Whether a user, robot or group can have this name: the same names as documents have.
 pub(crate) fn is_name(name: &str) -> bool {
-    !name.contains('/') && format!("user/{name}").parse::<DocumentName>().is_ok()
+    !name.contains('/') && DocumentName::new(DocumentKind::User, name).is_ok()
 }
 
 #[cfg(test)]

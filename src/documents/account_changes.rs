@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use flotilla_raft::command::{AccountsChange, DocumentBatch};
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms, affects_secrets};
-use flotilla_raft::{Command, Consensus, DocumentChange, Registry, WholeState as _, level};
+use flotilla_raft::{Command, Consensus, DocumentChange, DocumentKind, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
 use uuid::Uuid;
@@ -173,10 +173,10 @@ fn describe(
             (_, None) if is_account(name) => {
                 change.held.push(HeldSecrets { account: name.clone(), secrets: Vec::new() })
             }
-            ("issuer", _) if ends_tokens(text_in_force(registry, name)?.as_deref(), text.as_deref()) => {
+            (DocumentKind::Issuer, _) if ends_tokens(text_in_force(registry, name)?.as_deref(), text.as_deref()) => {
                 change.revoked.push(name.to_string());
             }
-            ("revocations", Some(text)) => change.ended = Revocations::parse(text)?.records(),
+            (DocumentKind::Revocations, Some(text)) => change.ended = Revocations::parse(text)?.records(),
             _ => {}
         }
     }

@@ -1,6 +1,6 @@
 //! Named documents of access and retention rules. The default document gives each a path, outside which it has no effect.
 
-use flotilla_raft::{DocumentName, level};
+use flotilla_raft::{DocumentKind, DocumentName, level};
 use serde::Deserialize;
 
 use super::InvalidDocument;
@@ -71,7 +71,7 @@ impl Part {
     }
 
     /// The full name of the document, and the level that it needs. Adds what it defines and uses to its references.
-    pub(super) fn describe(&self, kind: &str, references: &mut References) -> (String, u32) {
+    pub(super) fn describe(&self, kind: DocumentKind, references: &mut References) -> (String, u32) {
         let name = format!("{kind}/{}", self.name.as_deref().unwrap_or(DEFAULT));
         let paths = self.delegations.iter().map(|Delegation { name, path }| format!("{kind}/{name}:{path}"));
         references.define("path", &Vec::from_iter(paths));
@@ -82,5 +82,5 @@ impl Part {
 
 /// Whether a document has retention rules.
 pub(crate) fn is_retention(name: &DocumentName) -> bool {
-    name.kind() == "retention"
+    name.kind() == DocumentKind::Retention
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use flotilla_raft::DocumentName;
+use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ pub(crate) fn short_type(uri: &str) -> &str {
 }
 
 fn names(field: &str, signers: Vec<String>) -> Result<Vec<String>, String> {
-    match signers.iter().find(|name| format!("signer/{name}").parse::<DocumentName>().is_err()) {
+    match signers.iter().find(|name| DocumentName::new(DocumentKind::Signer, name).is_err()) {
         Some(odd) => Err(format!("{field}: {odd:.60} cannot be the name of a signer")),
         None if signers.is_empty() => Err(format!("{field}: name at least one signer")),
         None => Ok(signers),

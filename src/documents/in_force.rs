@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
-use flotilla_raft::{DocumentName, DocumentVersion, Registry, RepositoryName};
+use flotilla_raft::{DocumentKind, DocumentName, DocumentVersion, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 
@@ -341,33 +341,33 @@ impl Upstreams {
 
 /// The content of the documents of one kind.
 trait FromDocument: Sized {
-    const KIND: &str;
+    const KIND: DocumentKind;
     const PARSE: fn(&str, u64) -> Result<Self, InvalidDocument>;
 }
 
 macro_rules! kinds {
-    ($($kind:literal: $content:ty = $parse:expr;)+) => {$(
+    ($($kind:ident: $content:ty = $parse:expr;)+) => {$(
         impl FromDocument for $content {
-            const KIND: &str = $kind;
+            const KIND: DocumentKind = DocumentKind::$kind;
             const PARSE: fn(&str, u64) -> Result<Self, InvalidDocument> = $parse;
         }
     )+};
 }
 
 kinds! {
-    "settings": Settings = |text, _| Settings::parse(text);
-    "retention": RetentionRules = |text, _| RetentionRules::parse(text);
-    "access": AccessRules = |text, _| AccessRules::parse(text);
-    "policy": Policy = Policy::parse;
-    "user": User = |text, _| User::parse(text);
-    "robot": Robot = |text, _| Robot::parse(text);
-    "issuer": Issuer = |text, _| Issuer::parse(text);
-    "revocations": Revocations = |text, _| Revocations::parse(text);
-    "block": Block = |text, _| Block::parse(text);
-    "signer": Signer = |text, _| Signer::parse(text);
-    "cluster": ExpectedCluster = |text, _| ExpectedCluster::parse(text);
-    "follow": Follow = |text, _| Follow::parse(text);
-    "hook": Hook = |text, _| Hook::parse(text);
+    Settings: Settings = |text, _| Settings::parse(text);
+    Retention: RetentionRules = |text, _| RetentionRules::parse(text);
+    Access: AccessRules = |text, _| AccessRules::parse(text);
+    Policy: Policy = Policy::parse;
+    User: User = |text, _| User::parse(text);
+    Robot: Robot = |text, _| Robot::parse(text);
+    Issuer: Issuer = |text, _| Issuer::parse(text);
+    Revocations: Revocations = |text, _| Revocations::parse(text);
+    Block: Block = |text, _| Block::parse(text);
+    Signer: Signer = |text, _| Signer::parse(text);
+    Cluster: ExpectedCluster = |text, _| ExpectedCluster::parse(text);
+    Follow: Follow = |text, _| Follow::parse(text);
+    Hook: Hook = |text, _| Hook::parse(text);
 }
 
 struct StoredDocument<T> {
@@ -439,8 +439,10 @@ impl<T: FromDocument> OfKind<T> {
             turn = Some(self.parsing.lock());
         };
         // There is only one document with settings, and admission reads it at earlier revisions.
-        let only = T::KIND.parse().ok().filter(|_| T::KIND == Settings::KIND);
-        let names = only.map_or_else(|| registry.document_names(), |only| Ok(vec![only]))?;
+        let names = match T::KIND {
+            DocumentKind::Settings => vec![DocumentName::default_of(DocumentKind::Settings)],
+            _ => registry.document_names()?,
+        };
         let mut found = Vec::new();
         for name in names.into_iter().filter(|name| name.kind() == T::KIND) {
             let version = registry.document_at(&name, revision.min(changed))?;

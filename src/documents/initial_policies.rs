@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use flotilla_raft::{Consensus, DocumentCondition, Task, WholeState as _};
+use flotilla_raft::{Consensus, DocumentCondition, DocumentKind, Task, WholeState as _};
 use uuid::Uuid;
 
 use super::Document;
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Those of [`super::files::read`], or a document is not a policy.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Document>> {
     let documents = super::files::read(path)?;
-    let other = documents.iter().find(|document| document.name.kind() != "policy");
+    let other = documents.iter().find(|document| document.name.kind() != DocumentKind::Policy);
     ensure!(
         other.is_none(),
         "{}: only policies are allowed here; use `flotilla apply` for other documents",
@@ -43,7 +43,7 @@ pub(crate) async fn put(consensus: Consensus, policies: Vec<Document>, task: Tas
 async fn put_once(consensus: &Consensus, request_id: Uuid, policies: &[Document]) -> anyhow::Result<()> {
     consensus.read_barrier().await?;
     let registry = consensus.registry().clone();
-    if tokio::task::spawn_blocking(move || registry.kind_revision("policy")).await?? > 0 {
+    if tokio::task::spawn_blocking(move || registry.kind_revision(DocumentKind::Policy)).await?? > 0 {
         return Ok(());
     }
     let level = policies.iter().map(|policy| policy.level).max().unwrap_or_default();

@@ -59,7 +59,7 @@ use std::time::Duration;
 
 use flotilla_raft::command::DocumentBatch;
 use flotilla_raft::rules::{RuleSet, SpaceRules};
-use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentName, level};
+use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentKind, DocumentName, level};
 use flotilla_storage::Digest;
 use serde::Deserialize;
 
@@ -94,29 +94,10 @@ pub(crate) const CHANGE_MAX: usize = 1 << 20;
 /// The longest duration in a document.
 const TIME_MAX: Duration = Duration::from_secs(3660 * 24 * 60 * 60);
 
-/// The kind of a document, which is also the first part of its full name.
-#[derive(Debug, Clone, Copy, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Kind {
-    Settings,
-    Policy,
-    Access,
-    User,
-    Robot,
-    Issuer,
-    Retention,
-    Block,
-    Signer,
-    Revocations,
-    Hook,
-    Cluster,
-    Follow,
-}
-
 /// The field that all kinds have.
 #[derive(Deserialize)]
 struct Head {
-    kind: Kind,
+    kind: DocumentKind,
 }
 
 /// A valid document.
@@ -170,36 +151,35 @@ impl Document {
                 )),
                 false => InvalidDocument(reason),
             })?;
-        let at =
-            |kind: &str, invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
+        let at = |invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
         let (mut space, mut level, mut references) = (None, level::FIRST, References::default());
         let mut blocked = Vec::new();
         let mut flaw = None;
         let mut warnings = Vec::new();
         let (name, rules) = match kind {
-            Kind::Settings => {
+            DocumentKind::Settings => {
                 let settings: Settings = yaml(padded)?;
-                settings.check(is_new).map_err(|invalid| at("settings", &invalid))?;
+                settings.check(is_new).map_err(|invalid| at(&invalid))?;
                 level = settings.upstreams.iter().map(Upstream::level).max().unwrap_or(level);
                 references.define("registry", &settings.registry_names);
                 references.repositories = settings.patterns();
-                ("settings".to_owned(), Some(Box::new(settings.rules())))
+                (kind.to_string(), Some(Box::new(settings.rules())))
             }
-            Kind::Policy => {
-                let policy = Policy::read(padded, 0, is_new).map_err(|invalid| at("policy", &invalid))?;
+            DocumentKind::Policy => {
+                let policy = Policy::read(padded, 0, is_new).map_err(|invalid| at(&invalid))?;
                 references.clients = policy.signers();
                 level = policy.level();
                 warnings = policy.warnings();
-                (format!("policy/{}", policy.name), None)
+                (format!("{kind}/{}", policy.name), None)
             }
-            Kind::Block => {
-                let block = Block::parse(padded).map_err(|invalid| at("block", &invalid))?;
+            DocumentKind::Block => {
+                let block = Block::parse(padded).map_err(|invalid| at(&invalid))?;
                 flaw = block.flaw();
                 (level, blocked) = (block.level(), block.digests);
-                (format!("block/{}", block.name), None)
+                (format!("{kind}/{}", block.name), None)
             }
-            Kind::Signer => {
-                let signer = Signer::parse(padded).map_err(|invalid| at("signer", &invalid))?;
+            DocumentKind::Signer => {
+                let signer = Signer::parse(padded).map_err(|invalid| at(&invalid))?;
                 references.define("signer", [&signer.name]);
                 references
                     .repositories
@@ -207,71 +187,72 @@ impl Document {
                 flaw = signer.key().and_then(PublicKey::flaw).map(|flaw| format!("key: {flaw}"));
                 flaw = flaw.or_else(|| signer.identity()?.flaw());
                 level = signer.level();
-                (format!("signer/{}", signer.name), None)
+                (format!("{kind}/{}", signer.name), None)
             }
-            Kind::Access => {
-                let rules = AccessRules::read(padded, is_new).map_err(|invalid| at("access", &invalid))?;
+            DocumentKind::Access => {
+                let rules = AccessRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references = rules.references();
                 let name;
-                (name, level) = rules.1.describe("access", &mut references);
+                (name, level) = rules.1.describe(kind, &mut references);
                 level = level.max(rules.level());
                 (name, None)
             }
-            Kind::Retention => {
-                let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at("retention", &invalid))?;
+            DocumentKind::Retention => {
+                let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references.repositories = retention.patterns();
                 let name;
-                (name, level) = retention.part.describe("retention", &mut references);
+                (name, level) = retention.part.describe(kind, &mut references);
                 level = level.max(retention.level());
                 space = Some(Box::new(retention.space));
                 (name, None)
             }
-            Kind::User => {
-                let user = User::parse(padded).map_err(|invalid| at("user", &invalid))?;
+            DocumentKind::User => {
+                let user = User::parse(padded).map_err(|invalid| at(&invalid))?;
                 level = if user.has_bcrypt_hash() { level::SIGN_ON } else { level };
                 references.define("user", [&user.name]);
                 references.define("group", &user.groups);
-                (format!("user/{}", user.name), None)
+                (format!("{kind}/{}", user.name), None)
             }
-            Kind::Robot => {
-                let robot = Robot::parse(padded).map_err(|invalid| at("robot", &invalid))?;
+            DocumentKind::Robot => {
+                let robot = Robot::parse(padded).map_err(|invalid| at(&invalid))?;
                 references.define("robot", [&robot.name]);
                 references.define("group", &robot.groups);
-                (format!("robot/{}", robot.name), None)
+                (format!("{kind}/{}", robot.name), None)
             }
-            Kind::Issuer => {
-                let issuer = Issuer::parse(padded).map_err(|invalid| at("issuer", &invalid))?;
+            DocumentKind::Issuer => {
+                let issuer = Issuer::parse(padded).map_err(|invalid| at(&invalid))?;
                 let is_discovery = issuer.url.ends_with("/.well-known/openid-configuration");
                 flaw = is_discovery.then(|| "url: leave out /.well-known/openid-configuration".to_owned());
                 level = if issuer.login.is_some() { level::SIGN_ON } else { level };
                 references.define("issuer", [&issuer.name]);
                 references.define("group", issuer.group_names());
-                (format!("issuer/{}", issuer.name), None)
+                (format!("{kind}/{}", issuer.name), None)
             }
-            Kind::Hook => {
-                let hook = Hook::parse(padded).map_err(|invalid| at("hook", &invalid))?;
+            DocumentKind::Hook => {
+                let hook = Hook::parse(padded).map_err(|invalid| at(&invalid))?;
                 (level, references.repositories) = (hook.level(), hook.patterns());
-                (format!("hook/{}", hook.name), None)
+                (format!("{kind}/{}", hook.name), None)
             }
-            Kind::Cluster => {
-                let cluster = ExpectedCluster::parse(padded).map_err(|invalid| at("cluster", &invalid))?;
+            DocumentKind::Cluster => {
+                let cluster = ExpectedCluster::parse(padded).map_err(|invalid| at(&invalid))?;
                 level = level::REPORTERS;
-                (format!("cluster/{}", cluster.name), None)
+                (format!("{kind}/{}", cluster.name), None)
             }
-            Kind::Follow => {
-                let follow = Follow::parse(padded).map_err(|invalid| at("follow", &invalid))?;
+            DocumentKind::Follow => {
+                let follow = Follow::parse(padded).map_err(|invalid| at(&invalid))?;
                 level = level::FOLLOWS;
-                (format!("follow/{}", follow.name), None)
+                (format!("{kind}/{}", follow.name), None)
             }
-            Kind::Revocations => {
-                Revocations::parse(padded).map_err(|invalid| at("revocations", &invalid))?;
+            DocumentKind::Revocations => {
+                Revocations::parse(padded).map_err(|invalid| at(&invalid))?;
                 level = level::SIGN_ON;
-                ("revocations".to_owned(), None)
+                (kind.to_string(), None)
             }
+            DocumentKind::Unknown => return Err(at(&"this release does not know its kind")),
         };
         let name: DocumentName = name.parse().map_err(|invalid| InvalidDocument(format!("line {line}: {invalid}")))?;
         let spelling = Spelling::of(text);
-        let flaw = flaw.or(spelling.flaw).map(|flaw| at(name.kind(), &flaw).0);
+        let flaw = flaw.or(spelling.flaw).map(|flaw| at(&flaw).0);
         Ok(Self {
             name,
             text: text.to_owned(),
@@ -382,14 +363,14 @@ pub(crate) fn batch(
     condition: Option<DocumentCondition>,
     merged: Option<(SpaceRules, u64)>,
 ) -> DocumentBatch {
-    let deletes = |kind: &str| deleted.iter().any(|name| name.kind() == kind);
+    let deletes = |kind: DocumentKind| deleted.iter().any(|name| name.kind() == kind);
     let rules = documents.iter().find_map(|document| document.rules.clone());
-    let rules = rules.or_else(|| deletes("settings").then(Box::default));
+    let rules = rules.or_else(|| deletes(DocumentKind::Settings).then(Box::default));
     let space = documents.iter().find_map(|document| document.space.clone());
-    let space = space.or_else(|| deletes("retention").then(Box::default));
+    let space = space.or_else(|| deletes(DocumentKind::Retention).then(Box::default));
     let blocks = documents.iter().map(|document| (document.name.clone(), document.blocked.clone()));
     let blocks = blocks.chain(deleted.iter().map(|name| (name.clone(), Vec::new())));
-    let blocks: Vec<_> = blocks.filter(|(name, _)| name.kind() == "block").collect();
+    let blocks: Vec<_> = blocks.filter(|(name, _)| name.kind() == DocumentKind::Block).collect();
     let changes = documents.into_iter().map(|Document { name, text, .. }| DocumentChange { name, text: Some(text) });
     let changes = changes.chain(deleted.into_iter().map(|name| DocumentChange { name, text: None })).collect();
     let (space, retention_revision) = match merged {
@@ -501,7 +482,7 @@ mod tests {
             let is_ours = |line: &str| line.strip_prefix("kind: ").is_some_and(|it| it.starts_with(char::is_lowercase));
             for block in blocks.filter(|block| block.lines().any(is_ours)) {
                 let documents = parse_all(block).unwrap_or_else(|error| panic!("{}: {error}", page.display()));
-                kinds.extend(documents.iter().map(|document| document.name.kind().to_owned()));
+                kinds.extend(documents.iter().map(|document| document.name.kind_text().to_owned()));
             }
         }
         assert_eq!(kinds.len(), schema::kinds().len(), "each kind needs an example");

@@ -1,6 +1,6 @@
 //! Takes out of a plan what needs an upgrade to be complete, so that the rest can take effect.
 
-use flotilla_raft::DocumentName;
+use flotilla_raft::{DocumentKind, DocumentName};
 use flotilla_storage::StorageError;
 
 use super::Document;
@@ -28,7 +28,12 @@ impl SyncPlan {
             postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
         }
         // Under its new name, an account would lack its secret or its rights.
-        if postponed.iter().any(|waiting| matches!(waiting.document.kind(), "issuer" | "access" | "robot" | "user")) {
+        if postponed.iter().any(|waiting| {
+            matches!(
+                waiting.document.kind(),
+                DocumentKind::Issuer | DocumentKind::Access | DocumentKind::Robot | DocumentKind::User
+            )
+        }) {
             for Document { name, .. } in self.put.extract_if(.., |document| self.renamed.contains(&document.name)) {
                 let reason = "the account keeps its former name until the upgrade is complete";
                 postponed.push(SyncWarning { document: name, reason: reason.to_owned() });
@@ -58,8 +63,9 @@ impl SyncPlan {
 /// Whether a document may be needed until another one is applied: that may replace it, or its former version may name it.
 fn is_kept_for(deleted: &DocumentName, waiting: &DocumentName) -> bool {
     match (deleted.kind(), waiting.kind()) {
-        ("user" | "robot", "issuer") | ("signer", "policy") => true,
-        (deleted, waiting) => deleted == waiting,
+        (DocumentKind::User | DocumentKind::Robot, DocumentKind::Issuer)
+        | (DocumentKind::Signer, DocumentKind::Policy) => true,
+        _ => deleted.kind_text() == waiting.kind_text(),
     }
 }
 

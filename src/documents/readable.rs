@@ -1,6 +1,6 @@
 //! Reduces a block or an account of a later release to what an earlier one can read, so that it does not stop a follower.
 
-use flotilla_raft::DocumentName;
+use flotilla_raft::{DocumentKind, DocumentName};
 use serde_json::{Map, Value};
 
 use super::{Document, parse_stored};
@@ -19,9 +19,9 @@ pub(crate) fn at_level(name: &DocumentName, text: &str, level: u32) -> Option<Do
     }
     let mut fields = tree::fields(text).ok()?;
     let list = match name.kind() {
-        "access" => "rules",
-        "robot" => "tokens",
-        "block" => {
+        DocumentKind::Access => "rules",
+        DocumentKind::Robot => "tokens",
+        DocumentKind::Block => {
             fields.retain(|field, _| BLOCK_FIELDS.contains(&field.as_str()));
             return read_fields(&fields);
         }

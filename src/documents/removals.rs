@@ -1,5 +1,6 @@
 //! What a new version of a document takes away. Documents are replaced whole, so this is whatever its author left out.
 
+use flotilla_raft::DocumentKind;
 use serde_json::{Map, Value};
 
 use crate::values::tree;
@@ -21,21 +22,23 @@ pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
         return Vec::from_iter((old != new).then_some(Removal { what, is_protective: true }));
     };
     let (old, new) = (with_defaults(old), with_defaults(new));
-    let kind = old.get("kind").and_then(Value::as_str).unwrap_or_default();
+    let kind = DocumentKind::from_text(old.get("kind").and_then(Value::as_str).unwrap_or_default());
     let is_enforced = old.get("mode").is_some_and(|mode| mode == "enforce");
     let mut removals = Vec::new();
     for (field, was) in &old {
         let is_protective = match (kind, field.as_str()) {
-            ("settings", "immutable_tags") | ("retention" | "access", _) | ("block", "digests") => true,
-            ("policy", "pin") => {
+            (DocumentKind::Settings, "immutable_tags")
+            | (DocumentKind::Retention | DocumentKind::Access, _)
+            | (DocumentKind::Block, "digests") => true,
+            (DocumentKind::Policy, "pin") => {
                 is_enforced
                     && new.get(field).is_none_or(|pin| pin != "templates")
                     && (was == "pods" || was == "templates")
             }
-            ("policy", "templates") if was == "warn" => {
+            (DocumentKind::Policy, "templates") if was == "warn" => {
                 is_enforced && new.get(field).is_some_and(|now| now == false || now == "off")
             }
-            ("policy", _) => is_enforced && (was.is_array() || was == "enforce" || was == "deny"),
+            (DocumentKind::Policy, _) => is_enforced && (was.is_array() || was == "enforce" || was == "deny"),
             _ => false,
         };
         let now = new.get(field).unwrap_or(&Value::Null);
@@ -55,7 +58,7 @@ pub(crate) fn between(old: &str, new: &str) -> Vec<Removal> {
 
 /// A policy can also lose something by a field that is added.
 fn with_defaults(mut fields: Map<String, Value>) -> Map<String, Value> {
-    if fields.get("kind").is_some_and(|kind| kind == "policy") {
+    if fields.get("kind").is_some_and(|kind| kind == DocumentKind::Policy.as_str()) {
         fields.entry("namespaces").or_insert_with(|| vec!["**"].into());
         fields.entry("templates").or_insert_with(|| "warn".into());
         fields.entry("pin").or_insert_with(|| "pods".into());

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _, UNKNOWN_ACCOUNT};
-use flotilla_raft::{DocumentName, Registry};
+use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
@@ -218,7 +218,7 @@ impl Revocations {
 
 /// The name of the document.
 pub(crate) fn revocations_name() -> DocumentName {
-    "revocations".parse().expect("a valid name")
+    DocumentName::default_of(DocumentKind::Revocations)
 }
 
 /// The text that readers get for the document, whose stored text may be missing; `None` if there is nothing to read. Blocks.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_raft::secrets::{
     AccountSecret, ENDED_MAX, EndedRecords, Fingerprint, HeldSecrets, SecretIndex, UNKNOWN_ACCOUNT, has_tokens,
 };
-use flotilla_raft::{DocumentName, Registry};
+use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::account::{is_account, secrets_in};
@@ -31,11 +31,11 @@ impl SecretHistory {
         for name in registry.document_names()? {
             if is_account(&name) {
                 history.add_account(&name, &versions(registry, &name)?);
-            } else if name.kind() == "issuer" {
+            } else if name.kind() == DocumentKind::Issuer {
                 if let Some(time_ms) = login_ended_ms(registry, &name)? {
                     history.records.entry(name.to_string()).or_default().revoked_ms = time_ms;
                 }
-            } else if name.kind() == "revocations" {
+            } else if name.kind() == DocumentKind::Revocations {
                 revocations = readable_revocations(registry, &name)?.records();
             }
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{DocumentName, Registry};
+use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::account::secrets_in;
@@ -173,7 +173,7 @@ fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName
 
 /// Whether a document can belong to a source, and be deleted with it.
 fn has_source(name: &DocumentName) -> bool {
-    !matches!(name.kind(), "block" | "revocations")
+    !matches!(name.kind(), DocumentKind::Block | DocumentKind::Revocations)
 }
 
 /// What precedes the source. It has the name of the document, so that a copy under another name belongs to no source.
@@ -234,10 +234,10 @@ pub(crate) fn is_empty_list(text: &str) -> bool {
 fn reason_to_skip(registry: &Registry, document: &Document) -> Result<Option<&'static str>, SyncError> {
     let Document { name, text, .. } = document;
     match (name.kind(), text_in_force(registry, name)?) {
-        ("revocations", _) => {
+        (DocumentKind::Revocations, _) => {
             Err(SyncError::Refused("remove the document revocations: `flotilla user revoke` keeps it".into()))
         }
-        ("block", Some(current)) => of_block(&Block::parse(text)?, &Block::parse(&current)?),
+        (DocumentKind::Block, Some(current)) => of_block(&Block::parse(text)?, &Block::parse(&current)?),
         _ => Ok(None),
     }
 }

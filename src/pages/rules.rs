@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
-use flotilla_raft::{DocumentName, DocumentVersion, Registry, RepositoryName};
+use flotilla_raft::{DocumentKind, DocumentName, DocumentVersion, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
@@ -124,7 +124,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 }
 
 fn account(name: &DocumentName, version: &DocumentVersion, now_ms: u64) -> Markup {
-    let robot = version.text.as_ref().filter(|_| name.kind() == "robot").and_then(|text| Robot::parse(text).ok());
+    let robot =
+        version.text.as_ref().filter(|_| name.kind() == DocumentKind::Robot).and_then(|text| Robot::parse(text).ok());
     html! {
         (name) ", changed " (ago(now_ms, version.time_ms))
         @if let Some(token) = robot.as_ref().and_then(|robot| robot.tokens.last()) {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use flotilla_raft::{Consensus, DocumentName, Task, Tasks, WholeState as _};
+use flotilla_raft::{Consensus, DocumentKind, DocumentName, Task, Tasks, WholeState as _};
 use flotilla_storage::StorageError;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -39,7 +39,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(10);
 /// The work of the leader for one document.
 pub(crate) trait Worker: Send + 'static {
     /// The kind of the documents.
-    const KIND: &'static str;
+    const KIND: DocumentKind;
 
     /// A worker is replaced when this changes.
     type Version: PartialEq + Send;
@@ -171,7 +171,7 @@ impl Supervisor {
         Supervised { version, kept, failure, _task: task }
     }
 
-    async fn keep_asking_leader(&self, kind: &str) {
+    async fn keep_asking_leader(&self, kind: DocumentKind) {
         loop {
             sleep(ASK_EVERY).await;
             let leader = self.consensus.leader();
@@ -184,7 +184,9 @@ impl Supervisor {
                 Ok(failures) => *self.failures.lock() = failures,
                 Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => self.failures.lock().clear(),
                 // What it said last still counts.
-                Err(error) => tracing::debug!(%error, kind, "cannot ask the leader for failing workers"),
+                Err(error) => {
+                    tracing::debug!(%error, kind = kind.as_str(), "cannot ask the leader for failing workers")
+                }
             }
         }
     }
@@ -239,7 +241,7 @@ mod tests {
     struct Scripted(DocumentName, mpsc::UnboundedReceiver<&'static str>);
 
     impl Worker for Scripted {
-        const KIND: &'static str = "hook";
+        const KIND: DocumentKind = DocumentKind::Hook;
         type Version = ();
         type Kept = ();
 

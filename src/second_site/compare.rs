@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use flotilla_raft::second_site::FollowScope;
-use flotilla_raft::{DocumentName, RepositoryName};
+use flotilla_raft::{DocumentKind, DocumentName, RepositoryName};
 use flotilla_storage::StorageError;
 
 use super::error::FollowError;
@@ -147,7 +147,7 @@ impl DocumentDifferences {
         let offer = here.clone();
         let is_current = theirs.known.is_some();
         let mut own = blocking(move || offer.digests(is_current)).await??;
-        own.retain(|name, digest| name.kind() != "revocations" && theirs.digests.get(name) != Some(digest));
+        own.retain(|name, digest| name.kind() != DocumentKind::Revocations && theirs.digests.get(name) != Some(digest));
         let documents = Vec::from_iter(own);
         let mut has_had = vec![false; documents.len()];
         if is_current && !documents.is_empty() {
@@ -164,7 +164,7 @@ impl DocumentDifferences {
                 continue;
             };
             // Two versions of a block are merged.
-            if name.kind() == "block" {
+            if name.kind() == DocumentKind::Block {
                 continue;
             }
             let offer = here.clone();

@@ -9,7 +9,9 @@ use flotilla_raft::second_site::{FollowRecord, FollowRole, HistoryMark};
 use flotilla_raft::secrets::{
     AccountOrigin, ENDED_MAX, EndedRecord, EndedRecords, SecretIndex as _, SecretTerms, UNKNOWN_ACCOUNT,
 };
-use flotilla_raft::{ChangeNotes, CopyOrigin, DocumentChange, DocumentCondition, DocumentName, Provenance, Registry};
+use flotilla_raft::{
+    ChangeNotes, CopyOrigin, DocumentChange, DocumentCondition, DocumentKind, DocumentName, Provenance, Registry,
+};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
@@ -150,7 +152,8 @@ impl CopyRound<'_> {
         let here = self.here.clone();
         let own = blocking(move || here.digests(true)).await??;
         let differing = listed.digests.iter().filter(|(name, digest)| own.get(name) != Some(digest));
-        let wanted = Vec::from_iter(differing.map(|(name, _)| name.clone()).filter(|name| name.kind() == "block"));
+        let wanted =
+            Vec::from_iter(differing.map(|(name, _)| name.clone()).filter(|name| name.kind() == DocumentKind::Block));
         self.put_all(&wanted, listed, &BTreeSet::new(), Selection::Restrictions).await.map(drop)
     }
 
@@ -171,13 +174,13 @@ impl CopyRound<'_> {
         let mut wanted = Vec::from_iter(listed.digests.keys().filter(differs).cloned());
         wanted.sort_by_key(Offer::urgency);
         let mut deleted = copies.clone();
-        deleted.retain(|name| !listed.digests.contains_key(name) && name.kind() != "revocations");
+        deleted.retain(|name| !listed.digests.contains_key(name) && name.kind() != DocumentKind::Revocations);
         // The other site may have deleted documents before this one began to follow.
         if stored.is_none() {
             deleted.extend(DocumentDifferences::of(self.link, &self.here, &listed).await?.deleted);
         }
         // Accounts go first, to make room. A block may have been replaced by another one, which must be here before.
-        let (blocks, accounts) = deleted.into_iter().partition(|name| name.kind() == "block");
+        let (blocks, accounts) = deleted.into_iter().partition(|name| name.kind() == DocumentKind::Block);
         self.change(Vec::new(), accounts, &listed).await?;
         let unreadable = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
         self.change(Vec::new(), blocks, &listed).await?;
@@ -199,7 +202,7 @@ impl CopyRound<'_> {
         let is_current = self.known.is_some();
         let other_form = blocking(move || here.digests(!is_current)).await??;
         let is_copy = |(name, digest): &&(DocumentName, Digest)| {
-            let is_locked = self.site.is_upgraded() && name.kind() != "block";
+            let is_locked = self.site.is_upgraded() && name.kind() != DocumentKind::Block;
             own.get(name).is_some_and(|own| is_locked || own == digest || other_form.get(name) == Some(digest))
         };
         Ok(stored.iter().filter(is_copy).map(|(name, _)| name.clone()).collect())
@@ -310,16 +313,16 @@ impl OtherVersion {
     /// list of revocations here keeps what it forbids. Blocks.
     fn copied(self, here: &Offer, selection: Selection, replaces: bool, now_ms: u64) -> anyhow::Result<(Copied, bool)> {
         let own = here.stored_text(&self.name)?;
-        let is_block = self.name.kind() == "block";
+        let is_block = self.name.kind() == DocumentKind::Block;
         let Some(theirs) = readable::at_level(&self.name, &self.text, here.level) else {
-            let grants = own.is_some() && !is_block && self.name.kind() != "revocations";
+            let grants = own.is_some() && !is_block && self.name.kind() != DocumentKind::Revocations;
             return Ok((if grants { Copied::Dropped } else { Copied::Unchanged }, false));
         };
         let is_whole = theirs.text.trim() == self.text.trim();
         let kept = if replaces { None } else { own.as_deref() };
         let text = match self.name.kind() {
-            "block" => self.block(here, theirs.text, kept, selection)?,
-            "revocations" => revocations(&here.registry, theirs.text, kept, now_ms)?,
+            DocumentKind::Block => self.block(here, theirs.text, kept, selection)?,
+            DocumentKind::Revocations => revocations(&here.registry, theirs.text, kept, now_ms)?,
             _ => Some(theirs.text),
         };
         let Some(text) = text.filter(|text| own.as_deref().map(str::trim) != Some(text.trim())) else {

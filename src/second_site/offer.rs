@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, HistoryMark, SourcePosition};
-use flotilla_raft::{Change, Changed, ManifestRecord, Place, Registry, RepositoryName};
+use flotilla_raft::{Change, Changed, DocumentKind, DocumentName, ManifestRecord, Place, Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -88,13 +88,13 @@ impl Offer {
 
     /// Whether a cache has become a followed repository after a revision. Its images are among no changes.
     pub(crate) fn has_lost_cache(&self, since: u64) -> Read<bool> {
-        let Ok(name) = "settings/default".parse() else { return Ok(false) };
+        let name = DocumentName::default_of(DocumentKind::Settings);
         let current = self.upstreams.all(&self.registry)?;
         let is_lost = |former: &Upstream| {
             current.iter().all(|it| it.repositories != former.repositories)
                 && self.scope.overlaps(&FollowScope(vec![former.repositories.clone()]))
         };
-        let mut began = self.registry.kind_revision("settings")?;
+        let mut began = self.registry.kind_revision(DocumentKind::Settings)?;
         while began > since
             && let Some((earlier, version)) = self.registry.document_version(&name, Some(began))?
         {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
-use flotilla_raft::{DocumentName, Levels, Place, level};
+use flotilla_raft::{DocumentKind, DocumentName, Levels, Place, level};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;
@@ -15,12 +15,19 @@ use crate::documents::revocations::{revocations_name, shown_text};
 use crate::documents::source::{for_another_site, original_source_in, without_source};
 
 /// The kinds of documents that are copied, the most urgent first. Only blocks are copied without `accounts`.
-const KINDS: [&str; 6] = ["block", "revocations", "user", "robot", "issuer", "access"];
+const KINDS: [DocumentKind; 6] = [
+    DocumentKind::Block,
+    DocumentKind::Revocations,
+    DocumentKind::User,
+    DocumentKind::Robot,
+    DocumentKind::Issuer,
+    DocumentKind::Access,
+];
 
 impl Offer {
     /// Whether a document is of a kind that is copied.
     pub(super) fn copies(&self, name: &DocumentName) -> bool {
-        name.kind() == "block" || (self.has_accounts && KINDS.contains(&name.kind()))
+        name.kind() == DocumentKind::Block || (self.has_accounts && KINDS.contains(&name.kind()))
     }
 
     /// Sorts the most urgent documents first.
@@ -30,15 +37,15 @@ impl Offer {
 
     /// The revision at which a copied document last changed, or a secret ended.
     pub(crate) fn documents_revision(&self) -> Result<u64, StorageError> {
-        let ended = if self.has_accounts { self.registry.kind_revision("revocations")? } else { 0 };
-        Ok(self.registry.kind_revision("block")?.max(ended).max(self.accounts_revision()?))
+        let ended = if self.has_accounts { self.registry.kind_revision(DocumentKind::Revocations)? } else { 0 };
+        Ok(self.registry.kind_revision(DocumentKind::Block)?.max(ended).max(self.accounts_revision()?))
     }
 
     /// The revision at which a copied account or access rule last changed.
     pub(super) fn accounts_revision(&self) -> Result<u64, StorageError> {
         let mut last = 0;
         if self.has_accounts {
-            for kind in ["user", "robot", "issuer", "access"] {
+            for kind in [DocumentKind::User, DocumentKind::Robot, DocumentKind::Issuer, DocumentKind::Access] {
                 last = last.max(self.registry.kind_revision(kind)?);
             }
         }
@@ -103,7 +110,7 @@ impl Offer {
         let site = self.registry.cluster_id()?.unwrap_or_default();
         let mut counts = BTreeMap::<u64, u32>::new();
         let mut origins = BTreeMap::new();
-        for name in self.registry.document_names()?.into_iter().filter(|name| name.kind() == "block") {
+        for name in self.registry.document_names()?.into_iter().filter(|name| name.kind() == DocumentKind::Block) {
             let mut before = None;
             while let Some((revision, version)) = self.registry.document_version(&name, before)? {
                 let count = counts.entry(revision).or_default();
@@ -185,7 +192,7 @@ impl Offer {
 /// The digest of what a document means. Its source in Git does not count, and neither do the former tags of a block, which each
 /// site completes for itself.
 pub(crate) fn content_digest(name: &DocumentName, text: &str) -> Digest {
-    if name.kind() == "block"
+    if name.kind() == DocumentKind::Block
         && let Ok(block) = Block::parse(text)
     {
         return text_digest(&block.without_former_tags().text());

@@ -5,7 +5,7 @@ use actix_web::http::header::WARNING;
 use actix_web::http::{Method, StatusCode};
 use flotilla_raft::command::FollowAction;
 use flotilla_raft::second_site::{FollowRecord, FollowRole, is_account_document};
-use flotilla_raft::{DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{DocumentKind, DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
@@ -126,7 +126,7 @@ impl Follows {
 fn document_of(account: &str) -> Option<DocumentName> {
     let (kind, name) = account.split_once(':')?;
     match name.split_once('/') {
-        Some((issuer, _)) if kind == "user" => format!("issuer/{issuer}").parse().ok(),
+        Some((issuer, _)) if kind == "user" => DocumentName::new(DocumentKind::Issuer, issuer).ok(),
         _ => format!("{kind}/{name}").parse().ok(),
     }
 }

@@ -2,7 +2,7 @@
 
 use flotilla_raft::command::FollowAction;
 use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, Lead, SavedRole};
-use flotilla_raft::{DocumentName, WholeState as _};
+use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -73,7 +73,7 @@ impl SiteRole {
     }
 
     fn saved(self) -> Result<(DocumentName, SavedRole), String> {
-        let name = format!("follow/{}", self.name).parse().map_err(|invalid| format!("name: {invalid}"))?;
+        let name = DocumentName::new(DocumentKind::Follow, &self.name).map_err(|invalid| format!("name: {invalid}"))?;
         let scope: FollowScope = scope(&self.repositories).map_err(|reason| format!("repositories: {reason}"))?;
         if self.clusters.len() > CLUSTERS_MAX {
             return Err(format!("clusters: at most {CLUSTERS_MAX} are allowed"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flotilla_raft::command::{FollowAction, FollowStart};
 use flotilla_raft::second_site::{FollowLag, FollowRecord, FollowRole};
-use flotilla_raft::{DocumentName, WholeState as _};
+use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -155,7 +155,7 @@ impl Follows {
         let mut copies = BTreeMap::new();
         for record in registry.follows()?.iter().filter(|record| record.role.copies()) {
             for (name, _) in registry.follow_copied(&record.name)?.unwrap_or_default() {
-                if name.kind() != "revocations" {
+                if name.kind() != DocumentKind::Revocations {
                     copies.insert(name, record.name.clone());
                 }
             }

@@ -2,7 +2,7 @@
 
 use flotilla_raft::command::{FirstRole, FollowAction};
 use flotilla_raft::second_site::{FollowRole, FollowScope};
-use flotilla_raft::{DocumentName, WholeState as _, actor};
+use flotilla_raft::{DocumentKind, DocumentName, WholeState as _, actor};
 use tokio::time::timeout;
 
 use super::error::FollowError;
@@ -30,7 +30,7 @@ pub(super) struct RoleVersion {
 }
 
 impl Worker for SiteWorker {
-    const KIND: &'static str = "follow";
+    const KIND: DocumentKind = DocumentKind::Follow;
     type Version = RoleVersion;
     type Kept = Transfers;
 

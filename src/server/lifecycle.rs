@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use actix_web::web;
 use anyhow::Context as _;
-use flotilla_raft::{Consensus, Levels, NodeId, NodeRecord, Options, StartError, Stopped, Task, WholeState as _};
+use flotilla_raft::{
+    Consensus, DocumentKind, Levels, NodeId, NodeRecord, Options, StartError, Stopped, Task, WholeState as _,
+};
 use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file, reserve, self_test};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -387,7 +389,9 @@ async fn start(node: web::Data<Node>, task: Task) {
     readiness.started();
     task.succeeded();
     tracing::info!(log_index = consensus.applied_index(), "ready");
-    if config.auth != Auth::Off && consensus.registry().kind_revision("user").is_ok_and(|revision| revision == 0) {
+    if config.auth != Auth::Off
+        && consensus.registry().kind_revision(DocumentKind::User).is_ok_and(|revision| revision == 0)
+    {
         tracing::info!("nobody can log in yet: create the first administrator with `flotilla user add NAME --admin`");
     }
     // A node that began alone can check pods once the others are back.

@@ -4,6 +4,7 @@ use flotilla_storage::{Digest, StorageError};
 
 use super::Registry;
 use crate::cursor::Cursor;
+use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 use crate::records::DocumentVersion;
 use crate::state_machine::keys;
@@ -13,7 +14,7 @@ impl Registry {
     ///
     /// # Errors
     /// Damaged data.
-    pub fn kind_revision(&self, kind: &str) -> Result<u64, StorageError> {
+    pub fn kind_revision(&self, kind: DocumentKind) -> Result<u64, StorageError> {
         Ok(self.row(&keys::kind_revision(kind))?.unwrap_or(0))
     }
 

@@ -113,7 +113,7 @@ impl Registry {
             keys::followers_asked(),
         ];
         if numbers.iter().any(|known| key == known)
-            || key.starts_with(&keys::kind_revision(""))
+            || key.starts_with(&keys::kind_revisions())
             || key.starts_with(&keys::deleted_size(""))
         {
             self.verify_as::<u64>(key, stored)

@@ -8,6 +8,7 @@ use flotilla_storage::StorageError;
 use super::{Applied, State, documents, keys};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{AccountsChange, DocumentChange};
+use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 use crate::secrets::{
     AccountOrigin, AccountSecret, ENDED_MAX, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretIndex,
@@ -63,7 +64,7 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
                 || (is_mirrored && !tolerated.contains(secret))
         });
         if now != disabled {
-            state.put(keys::kind_revision("revocations"), &state.index())?;
+            state.put(keys::kind_revision(DocumentKind::Revocations), &state.index())?;
             state.replace(keys::disabled_secrets(), &now)?;
         }
     }
@@ -105,7 +106,8 @@ fn end_held(state: &mut State<'_>, named: &[Fingerprint]) -> Result<(), StorageE
 
 fn describes_all_accounts(change: &AccountsChange) -> bool {
     let names = change.documents.changes.iter().map(|DocumentChange { name, .. }| name);
-    let accounts = BTreeSet::from_iter(names.filter(|name| matches!(name.kind(), "user" | "robot")));
+    let accounts =
+        BTreeSet::from_iter(names.filter(|name| matches!(name.kind(), DocumentKind::User | DocumentKind::Robot)));
     accounts == change.held.iter().map(|held| &held.account).collect()
 }
 
@@ -279,7 +281,7 @@ fn record_of(state: &State<'_>, account: &str) -> Result<EndedRecord, StorageErr
 
 fn store(state: &mut State<'_>, account: &str, record: &EndedRecord) -> Result<(), StorageError> {
     // Logins and other sites read the records again when this revision changes.
-    state.put(keys::kind_revision("revocations"), &state.index())?;
+    state.put(keys::kind_revision(DocumentKind::Revocations), &state.index())?;
     state.delete_long(keys::ended_record(account))?;
     if *record == EndedRecord::default() { Ok(()) } else { state.put(keys::ended_record(account), record) }
 }

@@ -5,11 +5,12 @@ use flotilla_storage::StorageError;
 use super::{Applied, State, keys};
 use crate::answer::Outcome;
 use crate::cursor::{Cursor, Place};
+use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 
 /// Gives a new hook a cursor behind the entry that creates it, and removes that of a deleted one.
 pub(super) fn follow_document(state: &mut State<'_>, name: &DocumentName, exists: bool) -> Result<(), StorageError> {
-    if name.kind() != "hook" {
+    if name.kind() != DocumentKind::Hook {
         return Ok(());
     }
     let key = keys::cursor(name);

@@ -10,6 +10,7 @@ use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, o
 use crate::actor;
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentBatch, DocumentChange, DocumentCondition};
+use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::DocumentName;
 use crate::records::{DocumentVersion, RulesRecord, SpaceRecord};
@@ -73,7 +74,7 @@ fn write(
             Some(DocumentCondition::UnchangedSince(since)) if last_change(state, name)? > since => {
                 return Ok(Err(Refusal::DocumentChanged { name: name.clone(), current }));
             }
-            Some(DocumentCondition::FirstOfKind) if state.exists(&keys::kind_revision(name.kind()))? => {
+            Some(DocumentCondition::FirstOfKind) if state.exists(&keys::kind_revision_of(name))? => {
                 return Ok(Ok(Outcome::Done));
             }
             _ if current == 0 && text.is_none() => return Ok(Err(Refusal::DocumentUnknown { name: name.clone() })),
@@ -86,7 +87,7 @@ fn write(
     }
     for DocumentChange { name, text } in changes {
         state.put(keys::document_version(name, state.index()), &new_version(state, name, text.clone()))?;
-        state.put(keys::kind_revision(name.kind()), &state.index())?;
+        state.put(keys::kind_revision_of(name), &state.index())?;
         forget_versions(state, name, VERSIONS_MAX)?;
         cursors::follow_document(state, name, text.is_some())?;
         if text.is_none() {
@@ -130,7 +131,7 @@ pub(super) fn stale_retention(
     changes: &[DocumentChange],
     known: u64,
 ) -> Result<Option<Refusal>, StorageError> {
-    let is_stale = state.get(&keys::kind_revision("retention"))?.unwrap_or(0) != known;
+    let is_stale = state.get(&keys::kind_revision(DocumentKind::Retention))?.unwrap_or(0) != known;
     let Some(DocumentChange { name, .. }) = changes.first().filter(|_| is_stale) else { return Ok(None) };
     Ok(Some(Refusal::DocumentChanged { name: name.clone(), current: revision(state, name)? }))
 }
@@ -186,9 +187,9 @@ fn is_deleted(row: &[u8]) -> Result<bool, StorageError> {
 /// Makes room for new documents by forgetting the ones that were deleted first. Changes nothing if that is not enough.
 fn make_room(state: &mut State<'_>, created: &BTreeSet<&DocumentName>) -> Result<Result<(), Refusal>, StorageError> {
     let has_block_room = state.level()? >= level::BLOCK_ROOM;
-    let is_apart = |name: &DocumentName| has_block_room && name.kind() == "block";
+    let is_apart = |name: &DocumentName| has_block_room && name.kind() == DocumentKind::Block;
     let has_revocation_room = state.level()? >= level::ENDED_SECRETS;
-    let is_free = |name: &DocumentName| has_revocation_room && name.kind() == "revocations";
+    let is_free = |name: &DocumentName| has_revocation_room && name.kind() == DocumentKind::Revocations;
     let Some(documents) = displaced(state, created, DOCUMENTS_MAX, |name| !is_apart(name) && !is_free(name))? else {
         return Ok(Err(Refusal::DocumentsFull { limit: DOCUMENTS_MAX as u32 }));
     };
@@ -233,7 +234,7 @@ fn displaced(
 /// Forgets all but the newest `kept` versions of a document.
 fn forget_versions(state: &mut State<'_>, name: &DocumentName, kept: usize) -> Result<(), StorageError> {
     for (key, _) in state.scan_some(&keys::document(name), None, VERSIONS_MAX + 1)?.into_iter().skip(kept) {
-        if name.kind() == "block" && state.level()? >= level::BLOCKS_FLOOR {
+        if name.kind() == DocumentKind::Block && state.level()? >= level::BLOCKS_FLOOR {
             let floor: u64 = state.get(&keys::blocks_floor())?.unwrap_or(0);
             state.put(keys::blocks_floor(), &floor.max(keys::revision_of_version(&key)?))?;
         }

@@ -7,6 +7,7 @@ use super::read_only::{forget_source, records};
 use super::{Applied, State, accounts, documents, followed_images, keys, repositories};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, FirstRole, FollowAction, FollowCommand, FollowStart};
+use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 use crate::records::DocumentVersion;
 use crate::second_site::{FollowLag, FollowRecord, FollowRole, FollowScope, Lead, SavedRole, SourcePosition, Standing};
@@ -294,7 +295,7 @@ fn take_over(
 /// Declares the clusters that reported to the source. Until they have reported here, retention would delete what runs there.
 fn expect_clusters(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageError> {
     for cluster in std::mem::take(&mut record.standing.clusters) {
-        let Ok(name) = format!("cluster/{cluster}").parse::<DocumentName>() else { continue };
+        let Ok(name) = DocumentName::new(DocumentKind::Cluster, &cluster) else { continue };
         if !state.exists(&keys::report_head(&name))? {
             let text = Some(format!("kind: cluster\nname: \"{cluster}\"\n"));
             if documents::change(state, &[DocumentChange { name, text }], None, None, None, &[])?.is_err() {

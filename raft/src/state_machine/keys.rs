@@ -5,10 +5,13 @@
 
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
+use crate::document_kind::DocumentKind;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::Candidate;
 use crate::rules::Rules;
 use crate::secrets::Fingerprint;
+
+const KIND_REVISIONS: &[u8] = b"documents/";
 
 /// The largest value, or part of a value, in bytes. sled moves larger ones into files that it never syncs.
 pub(crate) const ROW_PART: usize = 4000;
@@ -60,9 +63,19 @@ pub(crate) fn declared() -> Vec<u8> {
     key(Keyspace::Meta, &[b"declared"])
 }
 
+/// The prefix of the rows of [`kind_revision`].
+pub(crate) fn kind_revisions() -> Vec<u8> {
+    key(Keyspace::Meta, &[KIND_REVISIONS])
+}
+
 /// The row with the revision at which a document of this kind was last put or deleted.
-pub(crate) fn kind_revision(kind: &str) -> Vec<u8> {
-    key(Keyspace::Meta, &[b"documents/", kind.as_bytes()])
+pub(crate) fn kind_revision(kind: DocumentKind) -> Vec<u8> {
+    key(Keyspace::Meta, &[KIND_REVISIONS, kind.as_str().as_bytes()])
+}
+
+/// The row of [`kind_revision`] for the kind of a document, even if this release does not know that kind.
+pub(crate) fn kind_revision_of(document: &DocumentName) -> Vec<u8> {
+    key(Keyspace::Meta, &[KIND_REVISIONS, document.kind_text().as_bytes()])
 }
 
 /// The prefix of the versions of all documents. The rest of such a key has the same form as for a version of a tag.

@@ -8,6 +8,7 @@ use super::blobs::{bytes_missing, record_body};
 use super::{Applied, State, blobs, blocks, history, keys, listings, read_only, sizes, tags, uses};
 use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
+use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Changed, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer, Remains};
@@ -176,7 +177,7 @@ pub(super) fn delete_unneeded(
             return Ok(Err(refusal));
         }
     }
-    let is_needed = state.get(&keys::kind_revision("retention"))?.unwrap_or(0) != retention_revision
+    let is_needed = state.get(&keys::kind_revision(DocumentKind::Retention))?.unwrap_or(0) != retention_revision
         || state.first_after(&keys::tags_of(repository, digest), None)?.is_some()
         || state.get::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0)
         || state.exists(&keys::fetched(repository, digest))?;

@@ -7,13 +7,14 @@ use flotilla_storage::StorageError;
 
 use super::{Applied, State, keys};
 use crate::answer::{Outcome, Refusal};
+use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 use crate::other_clusters::{ReportChange, ReportHead, ReportedImage};
 
 /// Expects a cluster that is declared, and forgets the report of one that is retired.
 pub(super) fn follow_document(state: &mut State<'_>, name: &DocumentName, exists: bool) -> Result<(), StorageError> {
     let key = keys::report_head(name);
-    if name.kind() != "cluster" || exists == state.exists(&key)? {
+    if name.kind() != DocumentKind::Cluster || exists == state.exists(&key)? {
         return Ok(());
     }
     if exists {

@@ -5,6 +5,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::{State, keys};
 use crate::answer::Refusal;
 use crate::command::{Command, DocumentChange, UndoAction};
+use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::{DocumentName, RepositoryName};
 use crate::second_site::{FollowLag, FollowRecord, FollowRole, is_account_document};
@@ -30,7 +31,7 @@ pub(super) fn is_behind(state: &State<'_>, repository: &RepositoryName) -> Resul
 
 /// Ends the following when its document is deleted. That a site has taken over, or has followed, is remembered.
 pub(super) fn release(state: &mut State<'_>, name: &DocumentName) -> Result<(), StorageError> {
-    if name.kind() != "follow" {
+    if name.kind() != DocumentKind::Follow {
         return Ok(());
     }
     let mut all = records(state)?;

@@ -12,6 +12,7 @@ use flotilla_storage::{Keyspace, StorageError};
 
 use super::{State, keys, read_only};
 use crate::answer::Refusal;
+use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::RepositoryName;
 use crate::records::{BlobRecord, Holders, RepositoryRecord, TotalSize};
@@ -232,7 +233,7 @@ pub(crate) fn exceeded(
         let used_bytes = used(quota, repository, &number, &record)?;
         let excess = used_bytes.saturating_add(bytes).saturating_sub(quota.bytes);
         let is_small = may_be_signature && bytes <= SIGNATURE_MAX && excess <= SIGNATURES_ROOM;
-        if excess > 0 && !(is_small && number(&keys::kind_revision("signer"))?.is_some()) {
+        if excess > 0 && !(is_small && number(&keys::kind_revision(DocumentKind::Signer))?.is_some()) {
             return Ok(Some(Refusal::QuotaExceeded {
                 repositories: quota.repositories.clone(),
                 limit_bytes: quota.bytes,

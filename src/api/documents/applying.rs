@@ -7,7 +7,9 @@ use actix_web::http::StatusCode;
 use flotilla_raft::command::DocumentBatch;
 use flotilla_raft::second_site::FollowRole;
 use flotilla_raft::secrets::{AccountOrigin, EndedRecords, SecretIndex as _, SecretTerms};
-use flotilla_raft::{Command, DocumentCondition, DocumentName, Refusal, Registry, WholeState as _, level};
+use flotilla_raft::{
+    Command, DocumentCondition, DocumentKind, DocumentName, Refusal, Registry, WholeState as _, level,
+};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
 
@@ -101,7 +103,7 @@ pub(in crate::api) async fn retention_with(
 ) -> Result<(RetentionRules, u64), HttpError> {
     let (registry, in_force) = (node.consensus.registry().clone(), node.documents.clone());
     blocking_http(move || {
-        let known = registry.kind_revision("retention")?;
+        let known = registry.kind_revision(DocumentKind::Retention)?;
         match in_force.retention_with(&registry, &put, &deleted) {
             Ok(rules) => Ok((rules, known)),
             Err(DocumentError::Storage(error)) => Err(error.into()),
@@ -200,7 +202,7 @@ async fn put_once(
     let (now_ms, gone) = (node.consensus.now_ms(), deleted.clone());
     // Revocations are merged with those in force, so apply must refuse them if another one comes in between.
     let applied = node.consensus.applied_index();
-    let merged_at = documents.iter().any(|it| it.name.kind() == "revocations").then_some(applied);
+    let merged_at = documents.iter().any(|it| it.name.kind() == DocumentKind::Revocations).then_some(applied);
     let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
     let (mut changes, differing) = blocking_http(move || {
         check_follows(&registry, &documents, &gone)?;
@@ -217,7 +219,7 @@ async fn put_once(
             Screened::new(&registry, documents, &gone, terms.secrets())?;
         let mut about_secrets = |name: &DocumentName| about_secrets.remove(name).unwrap_or_default();
         for mut document in documents {
-            if document.name.kind() == "revocations" {
+            if document.name.kind() == DocumentKind::Revocations {
                 keep_revocations(&registry, &in_force, &mut document, now_ms)?;
             }
             let flaw = document
@@ -300,8 +302,9 @@ fn check_follows(registry: &Registry, documents: &[Document], deleted: &[Documen
     kept.retain(|it| !matches!(it.role, FollowRole::Released | FollowRole::Superseded { .. }));
     kept.retain(|it| !deleted.contains(&it.name) && documents.iter().all(|document| document.name != it.name));
     let mut scopes = Vec::from_iter(kept.into_iter().map(|it| (it.name, it.scope)));
-    for Document { name, text, .. } in
-        documents.iter().filter(|it| it.name.kind() == "follow" && leading.iter().all(|other| other.name != it.name))
+    for Document { name, text, .. } in documents
+        .iter()
+        .filter(|it| it.name.kind() == DocumentKind::Follow && leading.iter().all(|other| other.name != it.name))
     {
         let scope = Follow::parse(text).map_err(refused)?.scope;
         if let Some((other, _)) = scopes.iter().find(|(_, other)| other.overlaps(&scope)) {
@@ -332,7 +335,7 @@ fn compare(registry: &Registry, document: &Document, terms: Terms) -> Result<(u6
         registry.document_version(name, None)?.map_or((0, None), |(began, version)| (began, version.text));
     let current = if text.is_some() { last_change } else { 0 };
     // Earlier releases did not tell apply about the rules for retention.
-    let is_complete = name.kind() != "retention" || registry.has_space_rules()?;
+    let is_complete = name.kind() != DocumentKind::Retention || registry.has_space_rules()?;
     let disabled = if terms.revives_secrets { registry.disabled_secrets()? } else { BTreeSet::new() };
     let revives = !disabled.is_empty() && registry.held_by(name)?.iter().any(|secret| disabled.contains(&secret.named));
     if is_complete

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{Fingerprint, SecretIndex as _};
-use flotilla_raft::{DocumentName, Refusal, Registry, WholeState as _, level};
+use flotilla_raft::{DocumentKind, DocumentName, Refusal, Registry, WholeState as _, level};
 use flotilla_storage::StorageError;
 
 use super::{ChangedDocument, DocumentResult};
@@ -95,7 +95,7 @@ impl CopyChanges {
         }
         let effect = match name.kind() {
             _ if lost.is_empty() => "it is left alone",
-            "user" => "the password has ended, and no longer works; the document stays",
+            DocumentKind::User => "the password has ended, and no longer works; the document stays",
             _ if text.is_some() => "the tokens that were left out have ended, and no longer work; the document stays",
             _ => "its tokens have ended, and no longer work; the document stays",
         };

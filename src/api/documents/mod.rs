@@ -12,7 +12,7 @@ use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::secrets::SecretTerms;
-use flotilla_raft::{DocumentCondition, DocumentName, DocumentVersion, WholeState as _, level};
+use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersion, WholeState as _, level};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -295,7 +295,7 @@ async fn delete_document(
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
     let (document, expected) = (name(path)?, revision::expected(&request)?);
-    if document.kind() == "revocations" && node.consensus.level() >= level::ENDED_SECRETS {
+    if document.kind() == DocumentKind::Revocations && node.consensus.level() >= level::ENDED_SECRETS {
         node.consensus.read_barrier().await?;
         let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
         let (revision, _) = stored.ok_or_else(|| unknown(&document))?;
@@ -382,10 +382,10 @@ async fn roll_document_back(
 }
 
 async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
-    for change in changes.iter_mut().filter(|change| change.document.kind() == "follow") {
+    for change in changes.iter_mut().filter(|change| change.document.kind() == DocumentKind::Follow) {
         change.warnings.extend(node.follows.await_effect(&change.document).await);
     }
-    if changes.iter().any(|change| change.document.kind() == "settings") {
+    if changes.iter().any(|change| change.document.kind() == DocumentKind::Settings) {
         node.follows.await_caches().await;
     }
     let follows = node.follows.clone();
@@ -399,14 +399,14 @@ async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse
         }
     }
     let revision = changes.iter().map(|change| change.revision).max().unwrap_or_default();
-    let blocks = changes.iter().filter(|change| change.document.kind() == "block");
+    let blocks = changes.iter().filter(|change| change.document.kind() == DocumentKind::Block);
     let last_block = blocks.map(|change| change.revision).max();
     let mut response = DocumentChanges { changes, unconfirmed: Vec::new(), unconfirmed_followers: Vec::new() };
     // Also if it is unchanged: that is how an operator asks again.
     if let Some(last_block) = last_block {
         response.unconfirmed = node.consensus.wait_applied_everywhere(revision).await;
         // A block that was skipped, or only planned, has no revision of its own.
-        let made = last_block.min(node.consensus.registry().kind_revision("block").unwrap_or(last_block));
+        let made = last_block.min(node.consensus.registry().kind_revision(DocumentKind::Block).unwrap_or(last_block));
         response.unconfirmed_followers =
             node.upkeep.followers().await_blocks(made, FOLLOWERS_WITHIN).await.unwrap_or_default();
     }
@@ -430,7 +430,8 @@ pub(super) async fn text_at(
     let (registry, name) = (node.consensus.registry().clone(), name.clone());
     blocking_http(move || {
         let Some((began, version)) = registry.document_at(&name, revision)? else { return Ok(None) };
-        let text = if name.kind() == "revocations" { shown_text(&registry, version.text)? } else { version.text };
+        let text =
+            if name.kind() == DocumentKind::Revocations { shown_text(&registry, version.text)? } else { version.text };
         Ok::<_, StorageError>(text.map(|text| (began, text)))
     })
     .await

@@ -1,8 +1,8 @@
 //! The route that makes the documents of a source equal to those that it declares.
 
 use actix_web::{HttpRequest, HttpResponse, post, web};
-use flotilla_raft::WholeState as _;
 use flotilla_raft::level;
+use flotilla_raft::{DocumentKind, WholeState as _};
 
 use super::applying::{Terms, put_on_terms};
 use super::{ChangedDocument, DocumentChanges, changed, documents_or_none, refused, unchanged_since};
@@ -104,7 +104,7 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
         ..Terms::default()
     };
     let mut changes = put_on_terms(node, put, deleted, terms).await?;
-    changes.retain(|change| change.document.kind() != "revocations");
+    changes.retain(|change| change.document.kind() != DocumentKind::Revocations);
     for SyncWarning { document, reason } in warnings {
         match changes.iter_mut().find(|change| change.document == document) {
             Some(change) => change.warnings.push(reason),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::ensure;
+use flotilla_raft::DocumentKind;
 use serde_json::json;
 
 use super::{name, send_accounts};
@@ -46,7 +47,8 @@ impl Import {
         ensure!(flaws.is_empty(), "no user was created: correct or remove these lines, and run this again");
         ensure!(!users.is_empty(), "{} contains no users", file.display());
         let (known, _) = query.node.get::<DocumentVersions>("/api/v1/documents").await?;
-        let known = known.versions.iter().map(|version| &version.document).filter(|name| name.kind() == "user");
+        let known =
+            known.versions.iter().map(|version| &version.document).filter(|name| name.kind() == DocumentKind::User);
         let known: BTreeSet<&str> = known.map(|document| document.name()).collect();
         let (kept, mut created): (Vec<User>, Vec<User>) =
             users.into_iter().partition(|user| known.contains(&*user.name));

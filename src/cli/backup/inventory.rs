@@ -6,9 +6,9 @@
 use std::collections::{HashMap, HashSet};
 
 use anyhow::anyhow;
-use flotilla_raft::RepositoryName;
 use flotilla_raft::command::INLINE_BODY_MAX;
 use flotilla_raft::rules::{MissingContent, Rules};
+use flotilla_raft::{DocumentKind, RepositoryName};
 use flotilla_storage::Digest;
 
 use super::layout::{ABSENT, DOCUMENTS, FETCHED, Index, LOST, UNKNOWN};
@@ -146,7 +146,7 @@ async fn settings(archive: &Archive, index: &Index) -> Option<(Settings, Rules)>
     let entry = index.manifests.iter().find(|entry| entry.media_type == DOCUMENTS)?;
     let text = archive.manifest(&entry.digest).await.ok()?;
     let documents = parse_stored(str::from_utf8(&text).ok()?).ok()?;
-    let settings = match documents.iter().find(|document| document.name.kind() == "settings") {
+    let settings = match documents.iter().find(|document| document.name.kind() == DocumentKind::Settings) {
         Some(document) => Settings::parse(&document.text).ok()?,
         None => Settings::default(),
     };

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
-use flotilla_raft::DocumentName;
 use flotilla_raft::second_site::is_account_document;
+use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -146,10 +146,10 @@ fn obstacle_in(status: &FollowStatus, site: &str) -> Option<String> {
 /// The signers whose repositories are neither followed nor cached. After a switch, the images that they signed would be denied.
 async fn uncopied_signatures(here: &Node) -> anyhow::Result<Vec<String>> {
     let follows = follows_of(here).await?;
-    let settings = documents(here, |name| name.kind() == "settings").await?;
+    let settings = documents(here, |name| name.kind() == DocumentKind::Settings).await?;
     let settings = Vec::from_iter(settings.iter().filter_map(|(_, text)| Settings::parse(text).ok()));
     let mut found = Vec::new();
-    for (name, text) in documents(here, |name| name.kind() == "signer").await? {
+    for (name, text) in documents(here, |name| name.kind() == DocumentKind::Signer).await? {
         let Ok(Signer { repository: Some(repository), .. }) = Signer::parse(&text) else { continue };
         let is_followed = follows.iter().any(|follow| follow.scope.covers(repository.as_str()));
         let mut upstreams = settings.iter().flat_map(|settings| settings.upstreams.iter());
@@ -208,14 +208,14 @@ async fn documents(
 }
 
 async fn follows_of(node: &Node) -> anyhow::Result<Vec<Follow>> {
-    let texts = documents(node, |name| name.kind() == "follow").await?;
+    let texts = documents(node, |name| name.kind() == DocumentKind::Follow).await?;
     Ok(texts.iter().filter_map(|(_, text)| Follow::parse(text).ok()).collect())
 }
 
 /// Everything that a follower does not copy. Comments and the spelling of a document do not count.
 async fn setup(node: &Node, follow: &Follow) -> anyhow::Result<Setup> {
     let is_compared = |name: &DocumentName| match name.kind() {
-        "follow" | "block" | "revocations" => false,
+        DocumentKind::Follow | DocumentKind::Block | DocumentKind::Revocations => false,
         _ => !(follow.copies_accounts && is_account_document(name)),
     };
     let mut setup = Setup::new();

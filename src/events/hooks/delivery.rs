@@ -56,7 +56,7 @@ pub(super) struct Delivery {
 }
 
 impl Worker for Delivery {
-    const KIND: &'static str = "hook";
+    const KIND: DocumentKind = DocumentKind::Hook;
     type Version = u64;
     type Kept = ();
 

@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use flotilla_raft::{
-    Change, Changed, Cursor, DocumentName, DocumentVersion, Place, Provenance, Registry, RepositoryName, Tag, actor,
+    Change, Changed, Cursor, DocumentKind, DocumentName, DocumentVersion, Place, Provenance, Registry, RepositoryName,
+    Tag, actor,
 };
 use flotilla_storage::{Digest, StorageError};
 
@@ -125,7 +126,7 @@ pub(super) fn pending(
     changes.retain(|(place, _)| place.revision <= applied);
     let last = changes.last().map(|(place, _)| *place).filter(|_| changes.len() == BATCH_MAX);
     let end = last.unwrap_or(Place::after(applied)).max(after);
-    let has_blocks = Place::after(registry.kind_revision("block")?) > after;
+    let has_blocks = Place::after(registry.kind_revision(DocumentKind::Block)?) > after;
     let has_changes = has_blocks || !changes.is_empty();
     let mut events = if has_blocks { of_blocks(registry, after, end)? } else { Vec::new() };
     for (place, Change { what, repository, tag, digest, previous, actor, time_ms, notes }) in changes {
@@ -140,7 +141,7 @@ pub(super) fn pending(
         // and a wider filter would send whatever lies behind the stored cursor.
         let revisions = after.revision..end.revision + 1;
         let hooks = Superseded::read(registry, name, &revisions, |text| Hook::parse(text).ok())?;
-        let settings = "settings".parse().expect("a valid name");
+        let settings = DocumentName::default_of(DocumentKind::Settings);
         let settings = Superseded::read(registry, &settings, &revisions, |text| Settings::parse(text).ok())?;
         let current = documents.settings(registry).ok();
         events.retain(|event| {
@@ -160,7 +161,7 @@ pub(super) fn pending(
 /// The changes of blocks between two places. Their revisions change no tags, so they are numbered from 0, by name.
 fn of_blocks(registry: &Registry, after: Place, end: Place) -> Result<Vec<HookEvent>, StorageError> {
     let mut events: Vec<HookEvent> = Vec::new();
-    for name in registry.document_names()?.into_iter().filter(|name| name.kind() == "block") {
+    for name in registry.document_names()?.into_iter().filter(|name| name.kind() == DocumentKind::Block) {
         let mut before = end.revision.checked_add(1);
         while let Some((revision, DocumentVersion { text, time_ms, actor, provenance })) =
             registry.document_version(&name, before)?.filter(|(revision, _)| Place::after(*revision) > after)

@@ -1,7 +1,7 @@
 //! Problems in the replicated state, which all nodes see alike.
 
 use bytesize::ByteSize;
-use flotilla_raft::{BLOCKS_MAX, DOCUMENTS_MAX, WholeState as _, level};
+use flotilla_raft::{BLOCKS_MAX, DOCUMENTS_MAX, DocumentKind, WholeState as _, level};
 use flotilla_storage::StorageError;
 
 use super::EXPIRES_SOON;
@@ -40,9 +40,9 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     }
     let mut names = node.documents.names(node.consensus.registry())?;
     if node.consensus.level() >= level::ENDED_SECRETS {
-        names.retain(|name| name.kind() != "revocations");
+        names.retain(|name| name.kind() != DocumentKind::Revocations);
     }
-    let blocks = names.iter().filter(|name| name.kind() == "block").count();
+    let blocks = names.iter().filter(|name| name.kind() == DocumentKind::Block).count();
     found.extend(document_limits(names.len() - blocks, blocks, node.consensus.level()));
     found.extend(node.consensus.upgrade_waits_for().map(|reason| {
         let remedy =

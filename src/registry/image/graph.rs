@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-use flotilla_raft::{ManifestRecord, Referrer, Registry, RepositoryName, Tag};
+use flotilla_raft::{DocumentKind, ManifestRecord, Referrer, Registry, RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
 use super::companion::Companion;
@@ -74,7 +74,7 @@ impl<'a> ImageGraph<'a> {
 
     /// Whether a block stops a manifest, or one below it.
     pub(crate) fn has_blocked(&self, image: Digest) -> Read<bool> {
-        if self.registry.kind_revision("block")? == 0 {
+        if self.registry.kind_revision(DocumentKind::Block)? == 0 {
             return Ok(false);
         }
         for digest in self.digests(image)? {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{
-    Command, Condition, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged, WholeState as _,
-    actor,
+    Command, Condition, DocumentKind, ProposeError, Refusal, RepositoryName, Tag, TagChange, TagRecord, Untagged,
+    WholeState as _, actor,
 };
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
@@ -180,7 +180,7 @@ impl Upkeep {
             }
             let mut round = 0;
             for tags in found.tags.chunks(ONE_ENTRY) {
-                let changed_at = self.consensus.registry().kind_revision("retention")?;
+                let changed_at = self.consensus.registry().kind_revision(DocumentKind::Retention)?;
                 if changed_at != in_force.revision {
                     return Ok(deleted + round);
                 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Consensus, DocumentName, ReportHead, ReportedImage, Tasks, WholeState as _};
+use flotilla_raft::{Consensus, DocumentKind, DocumentName, ReportHead, ReportedImage, Tasks, WholeState as _};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -140,7 +140,7 @@ impl Reporters {
     /// # Errors
     /// Damaged data.
     pub(crate) async fn all(&self) -> Result<Vec<Reporter>, StorageError> {
-        if self.consensus.registry().kind_revision("cluster")? == 0 {
+        if self.consensus.registry().kind_revision(DocumentKind::Cluster)? == 0 {
             return Ok(Vec::new());
         }
         let this = self.clone();

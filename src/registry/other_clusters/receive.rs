@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_raft::{Command, DocumentName, Refusal, ReportChange, WholeState as _};
+use flotilla_raft::{Command, DocumentKind, DocumentName, Refusal, ReportChange, WholeState as _};
 use flotilla_storage::StorageError;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -43,7 +43,7 @@ impl Reporters {
     ) -> Result<ReportTurn, HttpError> {
         let (registry, deadline) = (self.consensus.registry(), Instant::now() + WAIT_MAX);
         let reporter = self.expected(name).await?;
-        let documents = registry.kind_revision("cluster")?;
+        let documents = registry.kind_revision(DocumentKind::Cluster)?;
         loop {
             let (revision, time_ms) = (self.consensus.applied_index(), self.consensus.now_ms());
             // After a restore, the last revision may be in the future.
@@ -52,7 +52,7 @@ impl Reporters {
             if is_due
                 || Instant::now() >= deadline
                 || stopping.is_cancelled()
-                || registry.kind_revision("cluster")? != documents
+                || registry.kind_revision(DocumentKind::Cluster)? != documents
             {
                 return Ok(ReportTurn { revision, time_ms, is_due });
             }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Command, LONG_ROUND, RepositoryName, Tasks, UndoAction, UndoStep, WholeState as _, actor, level};
+use flotilla_raft::{
+    Command, DocumentKind, LONG_ROUND, RepositoryName, Tasks, UndoAction, UndoStep, WholeState as _, actor, level,
+};
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
@@ -76,16 +78,16 @@ impl Inspector {
     /// There is no quorum.
     pub(crate) async fn delete_old_scans(&self) -> Result<u64, HttpError> {
         let (consensus, rules) = (&self.0.consensus, self.0.upkeep.current_rules().await?);
-        let blocks_revision = consensus.registry().kind_revision("block")?;
+        let blocks_revision = consensus.registry().kind_revision(DocumentKind::Block)?;
         let mut deleted = 0;
         for (repository, digest) in self.old_scans(Some(rules.content)).await?.manifests {
-            if consensus.registry().kind_revision("retention")? != rules.revision {
+            if consensus.registry().kind_revision(DocumentKind::Retention)? != rules.revision {
                 break;
             }
             let command = if consensus.level() >= level::PRECONDITIONS {
                 let repository = repository.clone();
                 Command::DeleteUnneededManifest { repository, digest, retention_revision: rules.revision }
-            } else if consensus.registry().kind_revision("block")? == blocks_revision {
+            } else if consensus.registry().kind_revision(DocumentKind::Block)? == blocks_revision {
                 // This spares a scan that has got a tag, but does not notice a block of its image.
                 Command::Undo(vec![UndoStep { repository: repository.clone(), action: UndoAction::Withdraw(digest) }])
             } else {

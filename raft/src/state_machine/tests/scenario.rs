@@ -15,6 +15,7 @@ use crate::command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Pulled, TagChange, TagRollback,
     UndoAction, UndoStep,
 };
+use crate::document_kind::DocumentKind;
 use crate::records::{Candidate, DocumentVersion, RepositoryRecord, RepositorySize, TagRecord};
 use crate::state_machine::{Layout, Reader, keys};
 use crate::wire::{self, Kind};
@@ -285,7 +286,7 @@ fn listing(memory: &Memory, names: &BTreeMap<String, String>) -> String {
         let revision = keys::revision_of_version(&key).expect("a revision");
         let version: DocumentVersion = wire::decode(Kind::Row, &value).expect("a sound row");
         // The effect of settings is visible in the rest.
-        if name.kind() != "settings" {
+        if name.kind() != DocumentKind::Settings {
             let _ = writeln!(out, "  {name}@{revision}: {}", version.text.as_deref().unwrap_or("deleted"));
         }
     }

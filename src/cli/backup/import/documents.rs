@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
+use flotilla_raft::DocumentKind;
 use flotilla_raft::rules::glob;
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest};
@@ -62,9 +63,9 @@ impl Import {
         }
         let text = archive.manifest(&entry.digest).await?;
         let documents = parse_stored(str::from_utf8(&text)?).context("cannot read the documents")?;
-        let (blocks, others): (Vec<_>, Vec<_>) = documents
-            .into_iter()
-            .partition(|document| document.name.kind() == "block" && !Bug::ImportReplacesBlocks.is_planted());
+        let (blocks, others): (Vec<_>, Vec<_>) = documents.into_iter().partition(|document| {
+            document.name.kind() == DocumentKind::Block && !Bug::ImportReplacesBlocks.is_planted()
+        });
         // First, because the others may take away this user's permission.
         for document in blocks {
             let applied = self.apply_block(&Block::parse(&document.text)?, &document.text, entry).await;
@@ -85,7 +86,7 @@ impl Import {
             let DocumentChanges { changes, .. } = put.await.context("cannot apply the documents")?.json().await?;
             changes
                 .iter()
-                .filter(|change| is_account(&change.document) || change.document.kind() == "follow")
+                .filter(|change| is_account(&change.document) || change.document.kind() == DocumentKind::Follow)
                 .for_each(tell_warnings);
         }
         // Last, because this user may be among them.
