@@ -39,7 +39,7 @@ pub async fn until_ok<T>(
 }
 
 /// [`until_ok`] for a probe that is too expensive to be repeated fifty times a second.
-pub async fn patiently<T>(
+pub async fn with_retries<T>(
     within: Duration,
     what: &str,
     mut probe: impl AsyncFnMut() -> anyhow::Result<T>,

@@ -41,7 +41,7 @@ pub struct Cursor {
     /// Why the next change has not been passed on.
     pub stall: Option<Stall>,
     /// The last changes that were forgotten before they were passed on.
-    pub gap: Option<Gap>,
+    pub gap: Option<RevisionGap>,
 }
 
 /// A change that cannot be passed on for now.
@@ -57,7 +57,7 @@ pub struct Stall {
 
 /// Revisions whose changes were forgotten too early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gap {
+pub struct RevisionGap {
     /// The first of them.
     pub first: u64,
     /// The last of them.

@@ -57,7 +57,7 @@ pub use consensus::{
     Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,
     RemoveError, Search, ServeError, StartError, Stopped, WholeState, replaced_by,
 };
-pub use cursor::{Cursor, Gap, Place, Stall};
+pub use cursor::{Cursor, Place, RevisionGap, Stall};
 pub use document_kind::DocumentKind;
 pub use level::Levels;
 pub use member::{Member, NodeId, NodeRecord, Seat, SurplusRecord, SurplusRecords, ZONE_MAX};

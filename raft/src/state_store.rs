@@ -25,7 +25,7 @@ use crate::machine::{StateRows, open_state, spawn_blocking, spawn_worker};
 use crate::member::{Member, NodeId, NodeRecord};
 use crate::promises::Promises;
 use crate::rules::Rules;
-use crate::state_machine::{Layout, keys, load_rules, long_rows};
+use crate::state_machine::{ClusterLayout, keys, load_rules, long_rows};
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::wire::forms::{LogIdForm, StoredMembershipForm};
 use crate::wire::{self, Kind};
@@ -231,10 +231,10 @@ fn stored_level(get: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError>) ->
 }
 
 fn progress_of(applied: &Applied, store: &StateRows) -> Result<Progress, StorageError> {
-    Ok(progress_at(applied, &Layout::load(store)?, stored_level(|key| store.get(key))?))
+    Ok(progress_at(applied, &ClusterLayout::load(store)?, stored_level(|key| store.get(key))?))
 }
 
-fn progress_at(applied: &Applied, layout: &Layout, level: u32) -> Progress {
+fn progress_at(applied: &Applied, layout: &ClusterLayout, level: u32) -> Progress {
     let membership = applied.membership.membership();
     // During a joint change, both majorities are needed. Only members that vote in both configurations count as voters:
     // the change may not succeed.

@@ -571,7 +571,12 @@ pub(crate) fn account_commands() -> Vec<Command> {
 fn cursor() -> crate::Cursor {
     let place = crate::Place { revision: 9, number: 2 };
     let stall = Some(crate::Stall { place, since_ms: 5, reason: "no answer".into() });
-    crate::Cursor { place, waiting_since_ms: Some(4), stall, gap: Some(crate::Gap { first: 2, last: 3, time_ms: 6 }) }
+    crate::Cursor {
+        place,
+        waiting_since_ms: Some(4),
+        stall,
+        gap: Some(crate::RevisionGap { first: 2, last: 3, time_ms: 6 }),
+    }
 }
 
 #[test]

@@ -21,7 +21,7 @@ mod refusals;
 mod robots;
 mod sign_on;
 pub(crate) mod token;
-mod turn;
+mod work_lock;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -55,7 +55,7 @@ use passwords::Passwords;
 use refusals::LoginRefusals;
 pub(crate) use sign_on::{Callback, SIGN_ON_LIMIT};
 use token::{Claims, LIFETIME_MS, SKEW_MS, Scopes};
-use turn::Turn;
+use work_lock::WorkLock;
 
 /// The name of clients that prove that they have the cluster secret. They may do everything.
 pub(crate) const OPERATOR: &str = "operator";
@@ -145,7 +145,7 @@ struct AccessInner {
     /// When the log last mentioned that a robot's token expires soon.
     announced: Mutex<HashMap<Arc<str>, Instant>>,
     /// Taken while one request reads changed accounts for all others.
-    reading: Turn,
+    reading: WorkLock,
 }
 
 /// The bearer of an access token, and the secret that verified it.
@@ -190,7 +190,7 @@ impl Access {
             accounts: Mutex::default(),
             compared: AtomicU64::new(0),
             announced: Mutex::default(),
-            reading: Turn::default(),
+            reading: WorkLock::default(),
         }))
     }
 

@@ -25,7 +25,7 @@ use crate::values::name;
 use crate::values::timestamp::rfc3339;
 
 /// How long a request waits for a quorum. The webhooks wait as long if the API server has a timeout of five seconds.
-const PATIENCE: Duration = Duration::from_secs(1);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The decision on an image in a pod, and its reasons.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -137,7 +137,7 @@ pub(crate) async fn explained(
     name::check_namespace(&namespace).map_err(|reason| HttpError::bad_request(Code::Unsupported, reason))?;
     let image = without_scheme(&image).to_owned();
     let asked = image.clone();
-    let (lookups, is_stale) = Lookups::for_images(admission, |_| vec![asked], PATIENCE).await;
+    let (lookups, is_stale) = Lookups::for_images(admission, |_| vec![asked], QUORUM_TIMEOUT).await;
     let admission = admission.clone();
     let explain = move || {
         admission.on_grounds(is_stale, &lookups, |grounds, state| {

@@ -74,36 +74,36 @@ impl Lookups {
         Self { may_fetch: false, ..self }
     }
 
-    /// Looks up the images that `images` returns and brings this node up to date, in at most three times `patience`. Also
+    /// Looks up the images that `images` returns and brings this node up to date, in at most three times `max_wait`. Also
     /// returns whether its data may be stale.
     pub(super) async fn for_images(
         admission: &Arc<Admission>,
         images: impl FnOnce(&ImageRules) -> Vec<String> + Clone + Send + 'static,
-        patience: Duration,
+        max_wait: Duration,
     ) -> (Self, bool) {
-        let (mut lookups, known) = (Self::within(admission, 3 * patience), admission.consensus.applied_index());
-        lookups.fetch_images(admission, images.clone(), 2 * patience).await;
-        let is_stale = admission.catch_up(patience).await;
+        let (mut lookups, known) = (Self::within(admission, 3 * max_wait), admission.consensus.applied_index());
+        lookups.fetch_images(admission, images.clone(), 2 * max_wait).await;
+        let is_stale = admission.catch_up(max_wait).await;
         // The documents say what to look up. A node that had missed a block would not recognise the image under another tag.
         let has_learned = || Documents::changed(admission.consensus.registry()).is_ok_and(|changed| changed > known);
         if !admission.fetcher.has_upstreams() || !has_learned() {
             return (lookups, is_stale);
         }
-        let patience = lookups.deadline.saturating_duration_since(Instant::now()) / 3;
-        lookups.fetch_images(admission, images, 2 * patience).await;
-        (lookups, admission.catch_up(patience).await)
+        let max_wait = lookups.deadline.saturating_duration_since(Instant::now()) / 3;
+        lookups.fetch_images(admission, images, 2 * max_wait).await;
+        (lookups, admission.catch_up(max_wait).await)
     }
 
-    /// Looks up images for documents that are not in force yet. That and the lookups afterwards may each take `patience`.
+    /// Looks up images for documents that are not in force yet. That and the lookups afterwards may each take `max_wait`.
     pub(super) async fn for_preview(
         admission: &Arc<Admission>,
         rules: &ImageRules,
         images: &[String],
-        patience: Duration,
+        max_wait: Duration,
     ) -> Self {
-        let mut lookups = Self::within(admission, 2 * patience);
-        lookups.look_up(images.iter().filter_map(|text| in_repository(rules, text)).collect(), patience).await;
-        admission.catch_up(patience / 4).await;
+        let mut lookups = Self::within(admission, 2 * max_wait);
+        lookups.look_up(images.iter().filter_map(|text| in_repository(rules, text)).collect(), max_wait).await;
+        admission.catch_up(max_wait / 4).await;
         lookups
     }
 

@@ -20,7 +20,7 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::values::timestamp;
 
 /// How long all decisions together wait for signatures, and for the tags of upstreams.
-const PATIENCE: Duration = Duration::from_secs(8);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// An image in a namespace.
 pub(crate) type Placed = (String, String);
@@ -121,7 +121,7 @@ impl Admission {
         images: Arc<[Placed]>,
         assumption: Assumption,
     ) -> Result<Vec<PodVerdict>, HttpError> {
-        let offline = Lookups::within(self, PATIENCE).offline();
+        let offline = Lookups::within(self, LOOKUP_TIMEOUT).offline();
         let stored = self.decide_all(images.clone(), assumption.clone(), offline).await?;
         if matches!(assumption, Assumption::Offline) || !self.fetcher.has_upstreams() {
             return Ok(stored);
@@ -131,7 +131,7 @@ impl Admission {
         let open = images.iter().zip(stored).filter(|(_, verdict)| verdict.is_resolved || verdict.refusal.is_some());
         let mut wanted: Vec<String> = open.map(|((_, image), _)| image.clone()).collect();
         wanted.dedup();
-        let lookups = Lookups::for_preview(self, &*self.image_rules().await?, &wanted, PATIENCE).await;
+        let lookups = Lookups::for_preview(self, &*self.image_rules().await?, &wanted, LOOKUP_TIMEOUT).await;
         self.decide_all(images, assumption, lookups).await
     }
 
@@ -146,7 +146,7 @@ impl Admission {
         namespace: &str,
         host: &str,
     ) -> Result<Option<String>, HttpError> {
-        let (admission, lookups) = (self.clone(), Lookups::within(self, PATIENCE).offline());
+        let (admission, lookups) = (self.clone(), Lookups::within(self, LOOKUP_TIMEOUT).offline());
         let (namespace, guessed) = (namespace.to_owned(), format!("{host}/{}", planned.target));
         blocking_http(move || {
             let Standing { revision, documents, .. } = admission.decidable()?;

@@ -36,7 +36,7 @@ const DECIDED_WITHIN: f64 = 0.95;
 const DEADLINE: Duration = Duration::from_secs(2);
 
 /// How long the readiness probe waits for a quorum. Kubernetes gives a probe one second.
-const PROBE_PATIENCE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The maximum timeout that a client can request (Kubernetes allows 30 s).
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
@@ -78,7 +78,7 @@ pub(crate) async fn readyz(admission: Arc<Admission>) -> HttpResponse {
         return HttpResponse::ServiceUnavailable().body("this node is stopping\n");
     }
     // Must check by itself: once this fails, the node receives no reviews that would update the result.
-    let is_stale = admission.catch_up(PROBE_PATIENCE).await;
+    let is_stale = admission.catch_up(PROBE_TIMEOUT).await;
     match blocking(move || admission.standing(is_stale).refusal).await {
         Ok(None) => HttpResponse::Ok().body("ready\n"),
         Ok(Some(reason)) => HttpResponse::ServiceUnavailable().body(format!("{reason}\n")),
@@ -149,7 +149,7 @@ async fn review(
 async fn decide(
     admission: &Arc<Admission>,
     webhook: Webhook,
-    patience: Duration,
+    max_wait: Duration,
     body: Bytes,
     memory: Share,
 ) -> (Reply, Option<String>) {
@@ -158,7 +158,7 @@ async fn decide(
         let images = Review::parse(&review, rules).map(|review| review.images).unwrap_or_default();
         images.into_iter().map(|image| image.text).collect()
     };
-    let (lookups, is_stale) = Lookups::for_images(admission, images, patience).await;
+    let (lookups, is_stale) = Lookups::for_images(admission, images, max_wait).await;
     let admission = admission.clone();
     let review = body.clone();
     let decided = blocking(move || {

@@ -110,9 +110,9 @@ impl Admission {
         }
     }
 
-    /// Waits for up to `patience` until this node is up to date. Returns whether its data may be stale.
-    pub(super) async fn catch_up(&self, patience: Duration) -> bool {
-        let is_stale = !matches!(timeout(patience, self.consensus.read_barrier()).await, Ok(Ok(())));
+    /// Waits for up to `max_wait` until this node is up to date. Returns whether its data may be stale.
+    pub(super) async fn catch_up(&self, max_wait: Duration) -> bool {
+        let is_stale = !matches!(timeout(max_wait, self.consensus.read_barrier()).await, Ok(Ok(())));
         let (mut stale, now) = (self.stale.lock(), Instant::now());
         // If the last failure was long ago, nothing is known about the time since then, so a new period starts.
         let since = stale.filter(|(_, last)| now - *last < ASKED_WITHIN).map_or(now, |(since, _)| since);

@@ -113,7 +113,7 @@ pub(crate) async fn status(node: &web::Data<Node>) -> Result<ClusterStatus, Http
     status.responded = node_id_text(consensus.node_id());
     status.level = consensus.level();
     (status.log_term, status.log_index) = consensus.status().log_end;
-    let follows = node.follows.clone();
+    let follows = node.second_sites.clone();
     status.follows = blocking_http(move || follows.statuses()).await?;
     let consensus = consensus.clone();
     (status.last_change, status.growing, status.is_empty) = blocking_http(move || {

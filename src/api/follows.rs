@@ -56,12 +56,12 @@ pub(crate) struct FollowList {
 async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     // This also asks the other nodes what they have heard.
-    let followers = node.upkeep.followers().statuses().await?;
-    let site = node.follows.clone();
+    let followers = node.maintenance.followers().statuses().await?;
+    let site = node.second_sites.clone();
     let follows = blocking_http(move || site.statuses()).await?;
     let mut list = FollowList { follows, source_revision: None, source_cluster: None, source_error: None, followers };
     if let Some(name) = query(&request, "ask") {
-        match node.follows.ask_source(&document(&name)?).await {
+        match node.second_sites.ask_source(&document(&name)?).await {
             Ok(other) => {
                 list.source_revision = Some(other.position.revision);
                 list.source_cluster = Some(other.cluster.to_string());
@@ -81,7 +81,7 @@ async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 #[utoipa::path(params(("name" = String, Path)), responses((status = 200, body = FollowStatus)))]
 #[post("/api/v1/follows/{name}/take-over")]
 async fn take_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web::Json<FollowStatus>, HttpError> {
-    node.follows.take_over(&document(&name)?).await.map(web::Json)
+    node.second_sites.take_over(&document(&name)?).await.map(web::Json)
 }
 
 /// Swaps roles with the site that follows this one. Responds when that site takes pushes.
@@ -91,7 +91,7 @@ async fn take_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web
 )]
 #[post("/api/v1/follows/{name}/hand-over")]
 async fn hand_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web::Json<FollowStatus>, HttpError> {
-    node.follows.hand_over(&document(&name)?).await.map(web::Json)
+    node.second_sites.hand_over(&document(&name)?).await.map(web::Json)
 }
 
 /// Follows the other site although this one has stopped or has taken over, and lists what only this one has.
@@ -114,7 +114,7 @@ async fn resume_following(
 ) -> Result<web::Json<OnlyHere>, HttpError> {
     let is_dry_run = query(&request, "dry_run").is_some_and(|value| value != "false");
     let is_forced = query(&request, "force").is_some_and(|value| value == "true");
-    node.follows.resume(&document(&name)?, ResumeOptions { is_dry_run, is_forced }).await.map(web::Json)
+    node.second_sites.resume(&document(&name)?, ResumeOptions { is_dry_run, is_forced }).await.map(web::Json)
 }
 
 /// Lists the roles of the `follow` documents, for a backup.
@@ -122,7 +122,7 @@ async fn resume_following(
 #[get("/api/v1/follow-roles")]
 async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
-    let site = node.follows.clone();
+    let site = node.second_sites.clone();
     let roles = blocking_http(move || site.roles()).await?;
     Ok(at_revision(node.consensus.applied_index(), freshness, &roles))
 }
@@ -141,7 +141,7 @@ async fn restore_roles(
     let mut memory = node.oci.bodies.share();
     let body = read_body(&request, payload, ROLES_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(roles) = serde_json::from_slice(&body).map_err(refused)?;
-    node.follows.restore_roles(roles).await?;
+    node.second_sites.restore_roles(roles).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -183,7 +183,7 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
 ))]
 #[post("/api/v1/gc/run")]
 async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
-    let (collected, revision) = node.upkeep.collect().await?;
+    let (collected, revision) = node.maintenance.collect().await?;
     // The client may check the result next, possibly on another node.
     node.consensus.wait_applied_everywhere(revision).await;
     let report = GcReport {

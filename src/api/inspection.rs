@@ -17,7 +17,7 @@ use crate::http::request::query;
 use crate::http::revision::{answer, at_revision};
 use crate::node::Node;
 use crate::registry::view::{Repository, View};
-use crate::trust::inspection::{AttachmentRole, Inspection, PATIENCE, Wanted, WantedRows};
+use crate::trust::inspection::{AttachmentRole, Inspection, READ_TIMEOUT, Wanted, WantedRows};
 
 /// The most findings and packages in a response.
 const ROWS_MAX: usize = 10_000;
@@ -45,8 +45,8 @@ pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -
     let digest = image.digest().await.map_err(|error| freshness.missing(error))?;
     let [findings, packages] = ["findings", "packages"].map(|name| query(&request, name).map(String::from));
     let (view, listing) = (View::of(&request)?, WantedRows { findings, packages, limit: ROWS_MAX });
-    let users = node.running.users(&view, image.repository.name(), false).await;
-    let body = node.inspector.examine(&view, PATIENCE, move |examiner| {
+    let users = node.workloads.users(&view, image.repository.name(), false).await;
+    let body = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| {
         let mut found =
             examiner.inspect(&image.repository, (image.tag().as_ref(), digest), Wanted::Newest, &listing)?;
         users.add_to(&mut found, &image.repository.images().versions_in_pods(digest)?);

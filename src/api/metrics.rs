@@ -87,12 +87,12 @@ fn page(node: &Node) -> String {
     node.guard.access().refusals().register(&mut registry);
     node.requests.register(&mut registry);
     node.admission.metrics.register(&mut registry);
-    node.running.register(&mut registry);
+    node.workloads.register(&mut registry);
     node.hooks.register(&mut registry);
-    node.follows.register(&mut registry);
+    node.second_sites.register(&mut registry);
     node.secret.register(&mut registry);
     node.fetcher.metrics().register(&mut registry);
-    node.upkeep.scrub().register(&mut registry);
+    node.maintenance.scrub().register(&mut registry);
     let mut page = String::new();
     // Writing into a String does not fail.
     let _ = encode(&mut page, &registry);
@@ -113,7 +113,7 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
     gauge("repositories_shared_bytes", "Size of what more than one repository holds, counted once", size.shared_bytes);
     let blocks = node.documents.blocks(node.consensus.registry()).map_or(0, |blocks| blocks.all.len());
     gauge("blocks", "Blocks of images that are in force", blocks as u64);
-    gauge("watchers", "Clients that watch for changes on this node", node.feed.watchers() as u64);
+    gauge("watchers", "Clients that watch for changes on this node", node.watches.watchers() as u64);
     let help = "When the next robot's token expires, in seconds since the Unix epoch; 0 if none does";
     gauge("access_next_expiry_timestamp_seconds", help, node.guard.access().next_expiry());
     if let Some(certificate) = &node.certificates.clients {

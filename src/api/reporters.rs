@@ -33,7 +33,7 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 #[get("/api/v1/clusters")]
 async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
-    let clusters = node.upkeep.reporters().current().await?.iter().map(Reporter::status).collect();
+    let clusters = node.maintenance.reporters().current().await?.iter().map(Reporter::status).collect();
     Ok(at_revision(node.consensus.applied_index(), freshness, &ReportingClusters { clusters }))
 }
 
@@ -59,7 +59,7 @@ async fn await_report(
             .map_err(|_| refused(format_args!("{field} must be a number")))
     };
     let last = ReportTicket { revision: number("revision")?, time_ms: number("time_ms")? };
-    let turn = node.upkeep.reporters().turn(&name, last, node.readiness.stopping()).await?;
+    let turn = node.maintenance.reporters().turn(&name, last, node.readiness.stopping()).await?;
     Ok(at_revision(turn.revision, Freshness::Current, &turn))
 }
 
@@ -85,7 +85,7 @@ async fn put_report(
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let _memory = node.oci.memory_for(body.len() * COMPARE_MEMORY).await?;
     let Object::<ClusterReport>(report) = blocking_http(move || serde_json::from_slice(&body).map_err(refused)).await?;
-    let receipt = node.upkeep.reporters().receive(&name, report).await?;
+    let receipt = node.maintenance.reporters().receive(&name, report).await?;
     Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &receipt))
 }
 

@@ -263,14 +263,14 @@ async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Resul
         return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
     }
     let account = client(&request)?.name().to_string();
-    if erases && let Some(revision) = node.follows.erase_history(repository.name(), &account).await? {
+    if erases && let Some(revision) = node.second_sites.erase_history(repository.name(), &account).await? {
         node.consensus.wait_applied_everywhere(revision).await;
         let erased = RepositoryDeleted { revision, restorable_until: None, only_history: true };
         return Ok(at_revision(revision, Freshness::Current, &erased));
     }
     node.oci.check_deletable(&repository, None).await?;
     super::require_level(&node, level::RETENTION).await?;
-    let answer = node.upkeep.delete_repository(repository.name(), erases).await?;
+    let answer = node.maintenance.delete_repository(repository.name(), erases).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     node.consensus.wait_applied_everywhere(answer.revision).await;
     let kept_until_ms = repository.deletion()?.map(|it| it.kept_until_ms(repository.name(), &node.consensus.rules()));

@@ -97,8 +97,8 @@ async fn retention_plan(node: web::Data<Node>) -> Result<HttpResponse, HttpError
     let revision = node.consensus.applied_index();
     let scans = node.inspector.old_scans(None).await?;
     let _turn = fairness::turn().await?;
-    let expired = node.upkeep.expired_tags(PLAN_MAX).await?;
-    Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.upkeep.reporters().silent().await?)))
+    let expired = node.maintenance.expired_tags(PLAN_MAX).await?;
+    Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.maintenance.reporters().silent().await?)))
 }
 
 /// Lists what these retention rules would delete. Applies nothing.
@@ -125,8 +125,8 @@ async fn preview_retention(
     let rules = Arc::new(rules);
     let scans = node.inspector.old_scans(Some(rules.clone())).await?;
     let _turn = fairness::turn().await?;
-    let expired = node.upkeep.expired_if(rules, PLAN_MAX, true).await?;
-    Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.upkeep.reporters().silent().await?)))
+    let expired = node.maintenance.expired_if(rules, PLAN_MAX, true).await?;
+    Ok(at_revision(revision, freshness, &plan_of(expired, scans, node.maintenance.reporters().silent().await?)))
 }
 
 fn plan_of(expired: Expired, scans: OldScans, silent_clusters: Vec<String>) -> RetentionPlan {
@@ -167,7 +167,7 @@ fn plan_of(expired: Expired, scans: OldScans, silent_clusters: Vec<String>) -> R
 #[post("/api/v1/retention/run")]
 async fn run_retention(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     node.consensus.read_barrier().await?;
-    let deleted = node.upkeep.delete_expired_tags().await?;
+    let deleted = node.maintenance.delete_expired_tags().await?;
     let deleted_scans = node.inspector.delete_old_scans().await?;
     Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &RetentionReport { deleted, deleted_scans }))
 }

@@ -61,7 +61,7 @@ async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let mirrored = query_all(&request, "mirrored").iter().map(|host| registry_of(host)).collect::<Result<Vec<_>, _>>();
     let mirrored = mirrored.map_err(|invalid| refused(format_args!("mirrored: {invalid}")))?;
     let freshness = node.catch_up().await?;
-    let images = node.running.images(&mirrored, query(&request, "cluster").as_deref()).await?;
+    let images = node.workloads.images(&mirrored, query(&request, "cluster").as_deref()).await?;
     Ok(at_revision(images.revision, freshness, &images))
 }
 
@@ -84,7 +84,7 @@ async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<H
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
     let exposure = node
-        .running
+        .workloads
         .exposure(&node.inspector, &View::of(&request)?, question, query(&request, "cluster").as_deref())
         .await?;
     Ok(at_revision(revision, freshness, &exposure))
@@ -108,7 +108,7 @@ async fn fetch_running(
     let image =
         ImageReference::parse(without_scheme(&image)).map_err(|invalid| refused(format_args!("image: {invalid}")))?;
     node.consensus.read_barrier().await?;
-    node.running.store(&image, &digests).await?;
+    node.workloads.store(&image, &digests).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -129,6 +129,6 @@ async fn preview_documents(
     let deleted = deleted.map_err(|invalid| refused(format_args!("delete: {invalid}")))?;
     let applied = if deleted.is_empty() { documents_in(&node, &request, payload).await? } else { Vec::new() };
     let freshness = node.catch_up().await?;
-    let stopped = node.running.stopped_by(applied, deleted).await?;
+    let stopped = node.workloads.stopped_by(applied, deleted).await?;
     Ok(at_revision(node.consensus.applied_index(), freshness, &StoppedImages { stopped }))
 }

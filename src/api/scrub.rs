@@ -23,12 +23,12 @@ pub(crate) fn configure(routes: &mut ServiceConfig<'_>) {
 #[utoipa::path(responses((status = 200, body = Scrubs, description = "The scrubs of all nodes")))]
 #[get("/api/v1/scrub")]
 async fn scrub_status(node: web::Data<Node>) -> HttpResponse {
-    HttpResponse::Ok().json(Scrubs { nodes: node.upkeep.scrubs(false).await })
+    HttpResponse::Ok().json(Scrubs { nodes: node.maintenance.scrubs(false).await })
 }
 
 /// Starts to verify all files on all nodes now.
 #[utoipa::path(responses((status = 200, body = Scrubs, description = "The scrubs, just after they were started")))]
 #[post("/api/v1/scrub")]
 async fn start_scrub(node: web::Data<Node>) -> HttpResponse {
-    HttpResponse::Ok().json(Scrubs { nodes: node.upkeep.scrubs(true).await })
+    HttpResponse::Ok().json(Scrubs { nodes: node.maintenance.scrubs(true).await })
 }

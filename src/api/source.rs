@@ -125,11 +125,11 @@ fn hear(node: &Node, request: &HttpRequest, offer: &Offer, asked: &FollowerQuery
         is_older: !offer.is_current(),
     };
     // Its requests may overtake each other.
-    if let Some(last) = node.upkeep.contacts().follower(&key).filter(|last| last.age < SILENT_AFTER) {
+    if let Some(last) = node.maintenance.contacts().follower(&key).filter(|last| last.age < SILENT_AFTER) {
         contact.blocks_revision = contact.blocks_revision.max(last.contact.blocks_revision);
         contact.reported = contact.reported.max(last.contact.reported);
     }
-    node.upkeep.contacts().hear_follower(key, contact);
+    node.maintenance.contacts().hear_follower(key, contact);
     Ok(())
 }
 
@@ -400,7 +400,7 @@ async fn source_report(
 ) -> Result<HttpResponse, HttpError> {
     let (offer, asked) = current_offer(&node, &request).await?;
     let (report, _memory) = json_body(&node, &request, payload, REPORT_MAX).await?;
-    node.upkeep.followers().receive(identity(&request, &offer, &asked)?, report).await?;
+    node.maintenance.followers().receive(identity(&request, &offer, &asked)?, report).await?;
     hear(&node, &request, &offer, &asked)?;
     Ok(HttpResponse::NoContent().finish())
 }

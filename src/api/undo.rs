@@ -102,11 +102,11 @@ async fn undo_changes(
     let incident = asked.incident()?;
     let is_in_future = *incident.times_ms.start() > node.consensus.now_ms();
     require_upgrade(&node).await?;
-    let mut report = undo::undo(&node.consensus, &node.upkeep, incident, asked.dry_run).await?;
+    let mut report = undo::undo(&node.consensus, &node.maintenance, incident, asked.dry_run).await?;
     report.warnings.extend(is_in_future.then(|| "since is in the future: a time without an offset is UTC".to_owned()));
     if !report.pushed.is_empty() {
         let digests = report.pushed.iter().map(|one| one.digest).collect();
-        let users = node.running.users_of(&View::of(&request)?, digests).await;
+        let users = node.workloads.users_of(&View::of(&request)?, digests).await;
         report.pushed.iter_mut().for_each(|one| one.used_by = users.of(&[one.digest]));
         report.warnings.extend(users.failure);
     }
@@ -208,5 +208,5 @@ async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Resu
         revisions: deletion.began..=deletion.ended,
         repositories: vec![name],
     };
-    Ok(respond(&node, &request, &undo::undo(&node.consensus, &node.upkeep, incident, false).await?))
+    Ok(respond(&node, &request, &undo::undo(&node.consensus, &node.maintenance, incident, false).await?))
 }

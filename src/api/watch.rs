@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 use utoipa::ToSchema;
 
-use crate::access::fairness::Claimant;
+use crate::access::fairness::PoolClient;
 use crate::access::fairness::watchers::WatcherPlace;
 use crate::events::watch::BATCH_MAX;
 use crate::events::watch::event::{Event, Message, MessageContent};
@@ -74,13 +74,13 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
         return Err(HttpError::bad_request(Code::Unsupported, message));
     }
     // Before the pattern is compiled, so that refusals are cheap.
-    let claimant = Claimant::current().ok_or_else(HttpError::internal)?;
-    let share = node.guard.shares().watchers.take(&claimant.holder).ok_or_else(too_many)?;
+    let pool_client = PoolClient::current().ok_or_else(HttpError::internal)?;
+    let share = node.guard.pools().watchers.take(&pool_client.holder).ok_or_else(too_many)?;
     let wanted = RepositoryFilter::parse(pattern)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let wait = query(&request, "wait").map(|text| seconds(&text)).transpose()?;
     // Join the feed before reading the state. Then every change is in the state or in the feed.
-    let subscription = node.feed.subscribe(wanted);
+    let subscription = node.watches.subscribe(wanted);
     let since = header(&request, LAST_EVENT_ID).map(Into::into).or_else(|| query(&request, "since"));
     let place = match since {
         Some(text) => {
@@ -94,7 +94,7 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
         }
     };
     check_kept(&node, place)?;
-    let watcher = Watcher { node, view, claimant, share, subscription, place, is_behind: true };
+    let watcher = Watcher { node, view, pool_client, share, subscription, place, is_behind: true };
     match wait {
         Some(wait) => watcher.poll(wait).await,
         None => Ok(HttpResponse::Ok()
@@ -139,7 +139,7 @@ fn seconds(text: &str) -> Result<Duration, HttpError> {
 struct Watcher {
     node: web::Data<Node>,
     view: View,
-    claimant: Claimant,
+    pool_client: PoolClient,
     share: WatcherPlace,
     subscription: Subscription,
     /// All events up to this place have been sent.
@@ -217,11 +217,11 @@ impl Watcher {
 
     /// Passes events from the state to `tell`. Returns how many.
     async fn read_state(&mut self, publish: &mut impl FnMut(&MessageContent)) -> Result<usize, Next> {
-        if self.node.feed.stop().is_cancelled() {
+        if self.node.watches.stop().is_cancelled() {
             return Err(Next::End);
         }
         let (view, after) = (self.view.clone(), self.place);
-        let turn = self.claimant.turn().await.map_err(|_| Next::Crowded)?;
+        let turn = self.pool_client.turn().await.map_err(|_| Next::Crowded)?;
         let Ok(batch) = blocking_in_turn(turn, move || view.changes(after, BATCH_MAX)).await else {
             return Err(Next::End);
         };
@@ -245,12 +245,12 @@ impl Watcher {
 
     /// Passes events from the feed to `tell`. Returns how many.
     async fn hear(&mut self, deadline: Instant, publish: &mut impl FnMut(&MessageContent)) -> Result<usize, Next> {
-        let passed = self.node.feed.place();
+        let passed = self.node.watches.place();
         let mut events = Vec::new();
         tokio::select! {
             biased;
             _ = self.subscription.events.recv_many(&mut events, BATCH_MAX) => {}
-            () = self.node.feed.stop().cancelled() => return Err(Next::End),
+            () = self.node.watches.stop().cancelled() => return Err(Next::End),
             () = self.share.lost.cancelled() => return Err(Next::Crowded),
             () = sleep_until(deadline) => {
                 // The channel was empty, so there were no matching events up to `passed`.
@@ -263,7 +263,7 @@ impl Watcher {
         }
         if events.is_empty() {
             // This watcher did not keep up, so read the rest from the state.
-            self.subscription = self.node.feed.subscribe(self.subscription.wanted.clone());
+            self.subscription = self.node.watches.subscribe(self.subscription.wanted.clone());
             self.is_behind = true;
         }
         let mut told = 0;

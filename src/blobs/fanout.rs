@@ -44,7 +44,7 @@ pub(crate) struct Fanout {
 
 struct Chain {
     first: NodeId,
-    patience: Duration,
+    max_wait: Duration,
     pieces: mpsc::Sender<Bytes>,
     seal: oneshot::Sender<Seal>,
     promise: JoinHandle<Option<u64>>,
@@ -64,7 +64,7 @@ impl Fanout {
     /// Sends a piece to every chain, and gives up those that do not accept it in time.
     pub(crate) async fn push(&mut self, piece: &Bytes) {
         for chain in std::mem::take(&mut self.chains) {
-            match chain.pieces.send_timeout(piece.clone(), chain.patience).await {
+            match chain.pieces.send_timeout(piece.clone(), chain.max_wait).await {
                 Ok(()) if !chain.promise.is_finished() => self.chains.push(chain),
                 Err(mpsc::error::SendTimeoutError::Timeout(_)) => tracing::warn!(
                     node_id = format!("{:012x}", chain.first),
@@ -87,7 +87,7 @@ impl Chain {
     fn begin(blobs: &Blobs, upload: Uuid, first: Member, next: Vec<NodeId>) -> Option<Self> {
         let room = ROOM.try_acquire().ok()?;
         let ((pieces, queued), (seal, sealed)) = (mpsc::channel(QUEUED_PIECES), oneshot::channel());
-        let patience = FULL_QUEUE_WAIT + WAIT_PER_HOP * u32::try_from(next.len()).unwrap_or(0);
+        let max_wait = FULL_QUEUE_WAIT + WAIT_PER_HOP * u32::try_from(next.len()).unwrap_or(0);
         let (id, blobs, sealed) = (first.id, blobs.clone(), sealed.shared());
         // Without a seal, the body ends with an error. That breaks the connection, so the node discards its copy.
         let end = sealed.clone().into_stream().filter_map(async |seal| seal.err());
@@ -104,6 +104,6 @@ impl Chain {
                 .inspect_err(|error| tracing::warn!(%error, %upload, "gave up the copy of an upload on another node"))
                 .ok()
         }));
-        Some(Self { first: id, patience, pieces, seal, promise })
+        Some(Self { first: id, max_wait, pieces, seal, promise })
     }
 }

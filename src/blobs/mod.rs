@@ -12,13 +12,13 @@
 mod copies;
 mod fanout;
 mod file;
+mod local_blobs;
 mod pieces;
 pub(crate) mod placement;
 mod quota;
 mod read;
 mod read_repair;
 mod replication;
-mod tally;
 mod verified;
 mod writer;
 
@@ -37,15 +37,15 @@ use crate::peers::client::PeerClient;
 use crate::process::blocking::blocking;
 use crate::process::config::Config;
 use copies::UploadCopies;
+use local_blobs::LocalBlobs;
 use read_repair::Claims;
-use tally::Tally;
 
 pub(crate) use copies::CopyError;
 pub(crate) use fanout::Fanout;
+pub(crate) use local_blobs::{Compared, Presence, ScannedBlobs};
 pub(crate) use pieces::{BodyError, Pieces, Transfer};
 pub(crate) use read_repair::Claim;
 pub(crate) use replication::{Redundancy, ReplicaSource, Replication};
-pub(crate) use tally::{Compared, Presence, ScannedBlobs};
 pub(crate) use writer::StagingWriter;
 
 /// How many suspected files may wait to be verified. The scrub finds the others.
@@ -81,7 +81,7 @@ struct BlobsInner {
     peers: PeerClient,
     copies: UploadCopies,
     claims: Claims,
-    tally: Tally,
+    tally: LocalBlobs,
     copy_times: Latency,
     /// The digests whose number of copies differs from the configuration.
     replicas: RwLock<Replicas>,
@@ -96,7 +96,7 @@ impl Blobs {
             // Each of the other nodes may have as many open sessions as this one.
             copies: UploadCopies::new(config.max_uploads.saturating_mul(config.replicas)),
             claims: Claims::default(),
-            tally: Tally::default(),
+            tally: LocalBlobs::default(),
             copy_times: Latency::default(),
             replicas: RwLock::default(),
             suspected: broadcast::Sender::new(SUSPECTED_MAX),
@@ -200,7 +200,7 @@ impl Blobs {
     }
 
     /// The blobs that this node should hold, and those that it does hold.
-    pub(crate) fn tally(&self) -> &Tally {
+    pub(crate) fn tally(&self) -> &LocalBlobs {
         &self.inner.tally
     }
 

@@ -12,8 +12,8 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::timeout;
 
 use super::file::FileReader;
+use super::local_blobs::Presence;
 use super::read_repair::ReadRepair;
-use super::tally::Presence;
 use super::verified::verified;
 use super::{BlobError, BlobStream, Blobs, placement};
 use crate::peers::client::STALL_TIMEOUT;

@@ -19,7 +19,7 @@ use crate::process::blocking::blocking;
 use crate::process::request_id;
 
 /// How long to keep trying to make copies while a majority is reachable.
-const PATIENCE: Duration = Duration::from_secs(10);
+const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often to check that a majority is still reachable, and to ask failed peers again.
 const TICK: Duration = Duration::from_millis(250);
@@ -277,7 +277,7 @@ impl Replication {
     /// # Errors
     /// Too few nodes stored it in time.
     async fn wait(&mut self) -> Result<(), BlobError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + COPY_TIMEOUT;
         let late = Instant::now() + TICK + Duration::from_millis(self.size / SENT_BYTES_PER_MS);
         loop {
             // Members may join, leave or be drained in the meantime.

@@ -72,7 +72,7 @@ impl Fetcher {
         let mut quotas: Vec<_> = rules.quotas(&cached.repository).collect();
         // Whatever is deleted for a narrow quota also makes room in the others.
         quotas.sort_by_key(|quota| Reverse(quota.repositories.len()));
-        let full_for = if self.0.upkeep.asks_kubernetes() { FULL_FOR_IN_KUBERNETES } else { FULL_FOR };
+        let full_for = if self.0.maintenance.asks_kubernetes() { FULL_FOR_IN_KUBERNETES } else { FULL_FOR };
         for quota in quotas {
             let shortage =
                 Shortage { quota: quota.clone(), repository: cached.repository.clone(), needed: *needed, size };
@@ -102,12 +102,12 @@ impl Fetcher {
 
     /// Deletes images until there is room, if that is possible. Returns false if Kubernetes takes too long to say what runs.
     async fn evict_for(&self, shortage: &Shortage) -> Result<bool, StorageError> {
-        let (Shortage { quota, repository, needed, size }, upkeep) = (shortage, &self.0.upkeep);
-        let patience = if upkeep.asks_kubernetes() { LISTED_WITHIN } else { Duration::MAX };
+        let (Shortage { quota, repository, needed, size }, maintenance) = (shortage, &self.0.maintenance);
+        let max_wait = if maintenance.asks_kubernetes() { LISTED_WITHIN } else { Duration::MAX };
         let (wanted, mut is_useful) = ((quota.bytes / FREED_PART).max(*size), true);
         while is_useful && self.lacks(shortage, wanted)? {
             is_useful = false;
-            let Ok(in_use) = tokio::time::timeout(patience, self.in_use()).await else { return Ok(false) };
+            let Ok(in_use) = tokio::time::timeout(max_wait, self.in_use()).await else { return Ok(false) };
             let Some(in_use) = in_use else { break };
             let (images, bytes) = self.unneeded(quota.clone(), *needed, in_use).await?;
             let used = self.0.consensus.registry().used_bytes(quota, repository)?;
@@ -140,7 +140,7 @@ impl Fetcher {
 
     /// `None` if it is not known what runs, so that nothing may be deleted.
     async fn in_use(&self) -> Option<InUse> {
-        let in_use = self.0.upkeep.recently_in_use().await;
+        let in_use = self.0.maintenance.recently_in_use().await;
         in_use.inspect_err(|error| tracing::warn!(%error, "cannot make room for images of other registries")).ok()
     }
 

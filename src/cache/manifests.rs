@@ -18,7 +18,7 @@ use crate::process::blocking::blocking;
 use crate::registry::image::{Manifest, is_index};
 use crate::registry::oci::extract::Reference;
 use crate::registry::oci::manifest_document::{ManifestDocument, ManifestSource};
-use crate::registry::oci::manifests::{self, Origin};
+use crate::registry::oci::manifests::{self, ManifestOrigin};
 
 /// How many tags are remembered as up to date.
 const COMPARED_MAX: usize = 100_000;
@@ -161,7 +161,7 @@ impl Fetcher {
 
     /// A tag whose digest was unknown when it was blocked must not be fetched later.
     fn check_name_is_not_blocked(&self, cached: &Cached, tag: &Tag) -> Result<(), RemoteError> {
-        let blocks = self.0.upkeep.documents().blocks(self.0.consensus.registry());
+        let blocks = self.0.maintenance.documents().blocks(self.0.consensus.registry());
         let blocks = blocks
             .map_err(|error| RemoteError::unavailable(format!("cannot check whether this tag is blocked: {error}")))?;
         // This registry may have names that it does not know.
@@ -357,7 +357,7 @@ impl Fetcher {
                 return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
             }
             let (media_type, body) = (media_type.clone(), body.clone().into());
-            manifests::store(oci, &cached.repository, tag, digest, media_type, body, Origin::Upstream).await
+            manifests::store(oci, &cached.repository, tag, digest, media_type, body, ManifestOrigin::Upstream).await
         };
         match actor::on_behalf_of(cached.actor(), kept).await {
             Ok(()) => Ok(Fetched::default()),

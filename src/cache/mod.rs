@@ -40,7 +40,7 @@ use crate::documents::upstreams::Upstream;
 use crate::http::error::{Code, HttpError};
 use crate::peers::client::PeerError;
 use crate::process::config::Config;
-use crate::registry::maintenance::Upkeep;
+use crate::registry::maintenance::Maintenance;
 use crate::registry::oci::Oci;
 use attestations::Attestations;
 use blobs::Arrival;
@@ -87,7 +87,7 @@ struct FetcherInner {
     blobs: Blobs,
     /// Serves and stores what was fetched.
     oci: Arc<Oci>,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     /// Held while images are evicted, so that this happens only once at a time.
     full: tokio::sync::Mutex<Full>,
     upstreams: Upstreams,
@@ -132,14 +132,14 @@ impl Cached {
 }
 
 impl Fetcher {
-    pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, upkeep: Upkeep) -> Self {
+    pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, maintenance: Maintenance) -> Self {
         Self(Arc::new(FetcherInner {
-            upstreams: upkeep.documents().upstreams(),
+            upstreams: maintenance.documents().upstreams(),
             config: blobs.config().clone(),
             consensus: blobs.consensus().clone(),
             blobs,
             oci,
-            upkeep,
+            maintenance,
             full: tokio::sync::Mutex::default(),
             client: Mutex::default(),
             observed: Observed::default(),

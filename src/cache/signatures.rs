@@ -72,7 +72,7 @@ impl Fetcher {
 
     /// Fetches the signatures of a cached image into those repositories of signers that are cached.
     pub(super) async fn signatures_of_signers(&self, cached: &Cached, image: Digest) -> Result<(), RemoteError> {
-        let mut repositories = self.0.upkeep.documents().signature_repositories(self.0.consensus.registry())?;
+        let mut repositories = self.0.maintenance.documents().signature_repositories(self.0.consensus.registry())?;
         repositories.remove(&cached.repository);
         let mut result = Ok(());
         for repository in repositories {
@@ -94,7 +94,7 @@ impl Fetcher {
         let Some(subject) = subject else { return Ok(false) };
         let registry = self.0.consensus.registry();
         // The images of a signer's repository are elsewhere.
-        if self.0.upkeep.documents().signature_repositories(registry)?.contains(repository) {
+        if self.0.maintenance.documents().signature_repositories(registry)?.contains(repository) {
             return registry.manifest_exists(&subject);
         }
         Ok(registry.manifest(repository, &subject)?.is_some())
@@ -102,7 +102,7 @@ impl Fetcher {
 
     /// Whether there are signers. Without any, the requests would only use up the limit of the upstream.
     pub(super) fn wants_signatures(&self) -> Result<bool, StorageError> {
-        Ok(!self.0.upkeep.documents().signers(self.0.consensus.registry())?.is_empty())
+        Ok(!self.0.maintenance.documents().signers(self.0.consensus.registry())?.is_empty())
     }
 
     /// Asks the upstream for the signatures of a manifest, unless that was done within `fresh_for` and they are still here.

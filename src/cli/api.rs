@@ -31,7 +31,7 @@ use crate::values::timestamp::now;
 use crate::values::{path, url};
 use failure::UnusableSecret;
 
-pub(super) use failure::{Failure, GaveUp, NoAnswer, PATIENCE, PAUSE, accepted, patiently, refusal, succeeded};
+pub(super) use failure::{Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, refusal, succeeded, with_retries};
 
 /// Time limit for requests that only read.
 const LIMIT: Duration = Duration::from_secs(15);

@@ -149,7 +149,8 @@ impl Apply {
     }
 
     async fn apply_config_map(&self) -> anyhow::Result<()> {
-        let fill = |request: RequestBuilder| request.query(&[("if_changed", self.if_changed)]).timeout(api::PATIENCE);
+        let fill =
+            |request: RequestBuilder| request.query(&[("if_changed", self.if_changed)]).timeout(api::RETRY_TIMEOUT);
         let response = self.node.open(Method::POST, "/api/v1/documents/config-map", fill).await?;
         // During a rolling upgrade, a later attempt gets a newer node.
         ensure!(
@@ -247,7 +248,7 @@ impl Apply {
     async fn sync(&self, source: &str, body: &str, revision: u64, is_dry_run: bool) -> anyhow::Result<Response> {
         let query =
             [("source", source), ("unchanged_since", &revision.to_string()), ("dry_run", &is_dry_run.to_string())];
-        let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query).timeout(api::PATIENCE);
+        let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query).timeout(api::RETRY_TIMEOUT);
         let response = self.node.open(Method::POST, "/api/v1/documents/sync", fill).await?;
         // During a rolling upgrade, a later attempt gets a newer node.
         ensure!(
@@ -283,7 +284,7 @@ impl Apply {
 
     async fn was_in_force(&self, document: &Document) -> anyhow::Result<bool> {
         let path = format!("/api/v1/documents/{}/history", document.name);
-        let answer = self.node.open(Method::GET, &path, |request| request.timeout(api::PATIENCE)).await?;
+        let answer = self.node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
         if answer.status() == StatusCode::NOT_FOUND {
             return Ok(false);
         }

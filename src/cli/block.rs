@@ -114,7 +114,7 @@ pub(super) async fn update(
             None => (None, (IF_NONE_MATCH, HeaderValue::from_static("*"))),
         };
         let Some(text) = change(current) else { return Ok(None) };
-        let fill = |request: RequestBuilder| request.timeout(api::PATIENCE).header(condition, version).body(text);
+        let fill = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT).header(condition, version).body(text);
         let answer = node.open(Method::PUT, &format!("/api/v1/documents{query}"), fill).await;
         let answer = answer.map_err(Failure::Temporary)?;
         if answer.status() != StatusCode::PRECONDITION_FAILED {
@@ -127,7 +127,7 @@ pub(super) async fn update(
 /// A block and its `ETag`; `None` if it does not exist.
 async fn read(node: &Node, name: &str) -> Result<Option<(Block, HeaderValue)>, Failure> {
     let path = format!("/api/v1/documents/block/{name}");
-    let answer = node.open(Method::GET, &path, |request| request.timeout(api::PATIENCE)).await;
+    let answer = node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await;
     let answer = answer.map_err(Failure::Temporary)?;
     if answer.status() == StatusCode::NOT_FOUND {
         return Ok(None);
@@ -200,7 +200,7 @@ impl BlockCommand {
         query.extend(self.since.clone().map(|since| ("since", since)));
         let is_narrowed = !query.is_empty();
         query.extend([("image", self.image.clone()), ("quick", is_quick.to_string())]);
-        let fill = |request: RequestBuilder| request.query(&query).timeout(api::PATIENCE);
+        let fill = |request: RequestBuilder| request.query(&query).timeout(api::RETRY_TIMEOUT);
         let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
         let plan: BlockPlan = api::accepted(answer).await?.json().await?;
         if let Some(digest) = lone_digest(&self.image).filter(|digest| !is_narrowed && !plan.digests.contains(digest)) {
@@ -224,7 +224,7 @@ impl BlockCommand {
             Some(block.text())
         };
         // The same text changes nothing, so it may be sent again while a leader is elected.
-        let answer = api::patiently(async || update(&self.node, &name, "", &merged).await).await?;
+        let answer = api::with_retries(async || update(&self.node, &name, "", &merged).await).await?;
         Ok(tell_changes(&answer.expect("there is always a text to write").json().await?))
     }
 

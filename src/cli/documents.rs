@@ -240,7 +240,7 @@ impl Delete {
 /// Prints the rules that would disappear if a document got this text. Returns whether there are any.
 async fn show_removed_rules(node: &Node, name: &DocumentName, new: &str) -> anyhow::Result<bool> {
     let path = format!("/api/v1/documents/{name}");
-    let response = node.open(Method::GET, &path, |request| request.timeout(api::PATIENCE)).await?;
+    let response = node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
     // There is no such document, or the change will get the same refusal.
     if response.status().is_client_error() {
         return Ok(false);

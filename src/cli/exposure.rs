@@ -17,7 +17,7 @@ const UNKNOWN_MAX: usize = 20;
 pub(super) async fn search(query: &Query, question: &Question, cluster: Option<&str>) -> anyhow::Result<()> {
     let name = if matches!(question, Question::Package(..)) { "package" } else { "cve" };
     let fill = |request: RequestBuilder| {
-        request.query(&[(name, question.to_string())]).query(&[("cluster", cluster)]).timeout(api::PATIENCE)
+        request.query(&[(name, question.to_string())]).query(&[("cluster", cluster)]).timeout(api::RETRY_TIMEOUT)
     };
     let found = accepted(query.node.open(Method::GET, "/api/v1/running/search", fill).await?).await?.json().await?;
     query.show(&found, |found: &Exposure| {

@@ -43,7 +43,8 @@ impl Digestible {
 
 /// Asks for the manifest of an image.
 pub(super) async fn resolve(node: &Node, name: &ImageName) -> anyhow::Result<ResolvedImage> {
-    let fill = |request: reqwest::RequestBuilder| request.query(&[("image", name.to_string())]).timeout(api::PATIENCE);
+    let fill =
+        |request: reqwest::RequestBuilder| request.query(&[("image", name.to_string())]).timeout(api::RETRY_TIMEOUT);
     Ok(accepted(node.open(Method::GET, "/api/v1/resolve", fill).await?).await?.json().await?)
 }
 

@@ -184,7 +184,8 @@ fn stored_for_all(store: &DockerStore, urls: &[Url]) -> anyhow::Result<Option<Cr
 
 /// Asks `/v2/`, as docker does. Nodes of all releases verify a login there.
 async fn probe(node: &Node) -> anyhow::Result<Response> {
-    let response = node.open(Method::GET, "/v2/", |request: RequestBuilder| request.timeout(api::PATIENCE)).await?;
+    let response =
+        node.open(Method::GET, "/v2/", |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT)).await?;
     if response.status() == StatusCode::UNAUTHORIZED { Ok(response) } else { api::accepted(response).await }
 }
 
@@ -264,7 +265,8 @@ impl Whoami {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let node = &self.query.node;
         let found = api::run(async {
-            let response = node.open(Method::GET, "/api/v1/account", |request| request.timeout(api::PATIENCE)).await?;
+            let response =
+                node.open(Method::GET, "/api/v1/account", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
             let url = node.url().map(Url::origin).map(|origin| origin.ascii_serialization()).unwrap_or_default();
             ensure!(
                 response.status() != StatusCode::NOT_FOUND,

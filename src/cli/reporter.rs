@@ -104,7 +104,7 @@ impl RunReporter {
         last: Option<ReportTicket>,
     ) -> anyhow::Result<Option<ReportTicket>> {
         let path = format!("/api/v1/clusters/{}/report", self.cluster);
-        let fill = |request: RequestBuilder| request.query(&last.unwrap_or_default()).timeout(api::PATIENCE);
+        let fill = |request: RequestBuilder| request.query(&last.unwrap_or_default()).timeout(api::RETRY_TIMEOUT);
         let ReportTurn { revision, time_ms, is_due } = self.node.send(Method::GET, &path, fill).await?.json().await?;
         if !is_due {
             return Ok(last);
@@ -125,7 +125,7 @@ impl RunReporter {
         });
         let report =
             ClusterReport { revision, time_ms, identity, platforms, unchecked_namespaces, images: images.collect() };
-        let fill = |request: RequestBuilder| request.json(&report).timeout(api::PATIENCE);
+        let fill = |request: RequestBuilder| request.json(&report).timeout(api::RETRY_TIMEOUT);
         let ReportReceipt { added, removed } = self.node.send(Method::PUT, &path, fill).await?.json().await?;
         if last.is_none() || added + removed > 0 {
             progress(format_args!(

@@ -68,7 +68,7 @@ impl Plan {
         ensure!(!rules.is_empty(), "{} has no document with `kind: retention`", file.display());
         rules.iter().flat_map(|rules| &rules.flaw).for_each(|flaw| complain(format_args!("warning: {flaw}")));
         let body = crate::documents::join(rules.into_iter().map(|rules| rules.text));
-        let fill = |request: reqwest::RequestBuilder| request.body(body).timeout(api::PATIENCE);
+        let fill = |request: reqwest::RequestBuilder| request.body(body).timeout(api::RETRY_TIMEOUT);
         let response = self.query.node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
         ensure!(
             response.status() != StatusCode::NOT_FOUND,
@@ -87,7 +87,7 @@ pub(super) async fn show_deletions(node: &Node, applied: Vec<String>, deleted: &
     let query = Vec::from_iter(deleted.iter().map(|name| ("delete", name.as_str())));
     let body = if applied.is_empty() { "[]".to_owned() } else { crate::documents::join(applied) };
     let found = async {
-        let fill = |request: reqwest::RequestBuilder| request.query(&query).body(body).timeout(api::PATIENCE);
+        let fill = |request: reqwest::RequestBuilder| request.query(&query).body(body).timeout(api::RETRY_TIMEOUT);
         let response = node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
         // An earlier release, or a refusal that the next request will get as well.
         if response.status().is_client_error() {

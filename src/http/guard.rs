@@ -33,7 +33,7 @@ use super::route::{Answers, Route, is_page};
 use super::socket::Socket;
 use super::unsent::UnsentShare;
 use crate::access::audit::AuditLog;
-use crate::access::fairness::{Claimant, Holder, Shares};
+use crate::access::fairness::{Holder, PoolClient, Pools};
 use crate::access::{Access, Client, decode_basic};
 use crate::documents::access::Permission;
 use crate::process::config::{Auth, Config};
@@ -112,7 +112,7 @@ pub(crate) struct Guard {
     origins: Origins,
     mirror: Mirror,
     metrics: RequestMetrics,
-    shares: Shares,
+    pools: Pools,
 }
 
 impl Guard {
@@ -136,7 +136,7 @@ impl Guard {
             origins: Origins::new(config),
             mirror,
             metrics,
-            shares: Shares::new(),
+            pools: Pools::new(),
         }
     }
 
@@ -150,8 +150,8 @@ impl Guard {
     }
 
     /// What the clients share.
-    pub(crate) fn shares(&self) -> &Shares {
-        &self.shares
+    pub(crate) fn pools(&self) -> &Pools {
+        &self.pools
     }
 
     /// Checks a request and returns its actor, and its client as the pools see it. The handler finds the [`Route`],
@@ -161,7 +161,7 @@ impl Guard {
         request: &mut ServiceRequest,
         route: Result<Route, HttpError>,
         record: &mut Record,
-    ) -> Result<(Arc<str>, Claimant), HttpError> {
+    ) -> Result<(Arc<str>, PoolClient), HttpError> {
         let connection = Connection::of(request, &self.trusted_proxies);
         let is_probe = route.as_ref().is_ok_and(|route| route.resource().is_probe());
         let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
@@ -219,7 +219,7 @@ impl Guard {
         if !is_probe {
             self.take_share(request, &holder, record).await?;
         }
-        let turns = route.takes_turns(request.method()).then(|| self.shares.lists.clone());
+        let turns = route.takes_turns(request.method()).then(|| self.pools.lists.clone());
         if let Route::Added(..) = route {
             // Their handlers only support GET. The body is removed from the response later.
             if request.method() == Method::HEAD {
@@ -228,7 +228,7 @@ impl Guard {
         }
         request.extensions_mut().insert(connection);
         request.extensions_mut().insert(route);
-        Ok((actor, Claimant { holder, turns }))
+        Ok((actor, PoolClient { holder, turns }))
     }
 
     /// Counts the connection towards the client, and slows down a client whose records the audit log cannot keep up with.
@@ -350,7 +350,7 @@ pub(crate) async fn guard(
             return (Some(request.into_parts().0), answer);
         }
         match guard.admit(&mut request, route, &mut record).await {
-            Ok((actor, claimant)) => actor::on_behalf_of(actor, claimant.scope(handle(request, next))).await,
+            Ok((actor, pool_client)) => actor::on_behalf_of(actor, pool_client.scope(handle(request, next))).await,
             Err(error) => (Some(request.into_parts().0), error.error_response()),
         }
     };

@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::access::fairness::{Claimant, Holder, Tally};
+use crate::access::fairness::{Holder, PoolClient, PoolUsage};
 use crate::http::error::HttpError;
 
 /// How long a request waits for memory that other requests hold.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Shares of up to this many bytes, such as those of ordinary manifests, do not wait behind large ones. A quarter of
 /// each budget is reserved for them, so that a few clients that send or read slowly do not block all others. One
@@ -26,7 +26,7 @@ pub(crate) struct Budget {
     large: Arc<Semaphore>,
     large_max: usize,
     /// What each client has of the reserve for small shares, and may have.
-    reserved: Arc<Mutex<Tally>>,
+    reserved: Arc<Mutex<PoolUsage>>,
     reserved_max: usize,
 }
 
@@ -46,7 +46,7 @@ impl Budget {
     /// An empty share, for the client of this task if it has one.
     pub(crate) fn share(&self) -> Share {
         let (reserved, reserved_max) = (self.reserved.clone(), self.reserved_max);
-        let holder = Claimant::current().map(|claimant| claimant.holder);
+        let holder = PoolClient::current().map(|pool_client| pool_client.holder);
         Share { small: Held::of(&self.small), large: Held::of(&self.large), holder, reserved, reserved_max }
     }
 
@@ -56,7 +56,7 @@ impl Budget {
     /// 429 if that takes too long.
     pub(crate) async fn wait(&self, bytes: usize) -> Result<Share, HttpError> {
         let bytes = u32::try_from(bytes.min(self.large_max)).unwrap_or(u32::MAX);
-        match timeout(PATIENCE, Arc::clone(&self.large).acquire_many_owned(bytes)).await {
+        match timeout(MEMORY_TIMEOUT, Arc::clone(&self.large).acquire_many_owned(bytes)).await {
             Ok(Ok(permits)) => {
                 let mut share = self.share();
                 share.large.permits = Some(permits);
@@ -73,7 +73,7 @@ pub(crate) struct Share {
     small: Held,
     large: Held,
     holder: Option<Holder>,
-    reserved: Arc<Mutex<Tally>>,
+    reserved: Arc<Mutex<PoolUsage>>,
     reserved_max: usize,
 }
 
@@ -197,7 +197,7 @@ mod tests {
         let fill = async |name: &str| {
             let shares =
                 async { (0..99).filter_map(|_| budget.share().hold(vec![0; SMALL_MAX]).ok()).collect::<Vec<_>>() };
-            Claimant { holder: Holder::Account(name.into()), turns: None }.scope(shares).await
+            PoolClient { holder: Holder::Account(name.into()), turns: None }.scope(shares).await
         };
         let (first, second) = (fill("ci").await, fill("alice").await);
         assert_eq!((first.len(), second.len()), (24 + 2, 2));

@@ -129,10 +129,10 @@ impl Readiness {
     }
 
     /// Whether a stopping node should wait: a request is being processed, or a client sent or accepted bytes within
-    /// `patience`. A slow client accepts many bytes at a time, and then none for some seconds.
-    pub(crate) fn is_busy(&self, patience: Duration) -> bool {
+    /// `max_wait`. A slow client accepts many bytes at a time, and then none for some seconds.
+    pub(crate) fn is_busy(&self, max_wait: Duration) -> bool {
         let (requests, waiting) = (self.in_flight(), self.shared.waiting.load(Ordering::Acquire));
-        let moves = || self.shared.moved.lock().is_some_and(|moved| moved.elapsed() < patience);
+        let moves = || self.shared.moved.lock().is_some_and(|moved| moved.elapsed() < max_wait);
         requests > waiting || (requests > 0 && moves())
     }
 }
@@ -141,22 +141,22 @@ impl Readiness {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(3);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
     #[test]
     fn only_clients_that_still_move_are_waited_for() {
         let readiness = Readiness::default();
-        assert!(!readiness.is_busy(PATIENCE));
+        assert!(!readiness.is_busy(IDLE_TIMEOUT));
         let (stalled, working) = (readiness.request(), readiness.request());
         stalled.waits();
-        *readiness.shared.moved.lock() = Instant::now().checked_sub(PATIENCE);
-        assert!(readiness.is_busy(PATIENCE), "a request is being worked on");
+        *readiness.shared.moved.lock() = Instant::now().checked_sub(IDLE_TIMEOUT);
+        assert!(readiness.is_busy(IDLE_TIMEOUT), "a request is being worked on");
         drop(working);
-        assert!(!readiness.is_busy(PATIENCE));
+        assert!(!readiness.is_busy(IDLE_TIMEOUT));
         stalled.works();
         stalled.waits();
-        assert!(readiness.is_busy(PATIENCE));
+        assert!(readiness.is_busy(IDLE_TIMEOUT));
         drop(stalled);
-        assert!(!readiness.is_busy(PATIENCE) && readiness.in_flight() == 0);
+        assert!(!readiness.is_busy(IDLE_TIMEOUT) && readiness.in_flight() == 0);
     }
 }

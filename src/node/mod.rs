@@ -14,12 +14,12 @@ use flotilla_raft::{Consensus, Tasks};
 use crate::access::Access;
 use crate::access::audit::AuditLog;
 use crate::admission::Admission;
-use crate::admission::workloads::Running;
+use crate::admission::workloads::RunningWorkloads;
 use crate::blobs::Blobs;
 use crate::cache::Fetcher;
 use crate::documents::in_force::InForce;
 use crate::events::hooks::Hooks;
-use crate::events::watch::Feed;
+use crate::events::watch::Watches;
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
@@ -33,10 +33,10 @@ use crate::peers::client::PeerClient;
 use crate::peers::secret::ClusterSecret;
 use crate::process::config::{Auth, Config};
 use crate::process::problems::Problems;
-use crate::registry::maintenance::Upkeep;
+use crate::registry::maintenance::Maintenance;
 use crate::registry::oci::Oci;
 use crate::registry::uploads::Uploads;
-use crate::second_site::Follows;
+use crate::second_site::SecondSites;
 use crate::trust::inspection::Inspector;
 
 /// A running node.
@@ -58,7 +58,7 @@ pub(crate) struct Node {
     pub(crate) settings: MemberSettings,
     pub(crate) blobs: Blobs,
     pub(crate) uploads: Uploads,
-    pub(crate) upkeep: Upkeep,
+    pub(crate) maintenance: Maintenance,
     /// The Distribution API.
     pub(crate) oci: Arc<Oci>,
     /// Fetches images of other registries.
@@ -67,12 +67,12 @@ pub(crate) struct Node {
     /// Reads signatures, scans and SBOMs for people.
     pub(crate) inspector: Inspector,
     /// Knows what runs in Kubernetes.
-    pub(crate) running: Running,
+    pub(crate) workloads: RunningWorkloads,
     pub(crate) guard: Data<Guard>,
-    pub(crate) feed: Feed,
+    pub(crate) watches: Watches,
     pub(crate) hooks: Hooks,
     /// Copies the repositories of other sites.
-    pub(crate) follows: Follows,
+    pub(crate) second_sites: SecondSites,
     /// The metrics of the client port.
     pub(crate) requests: RequestMetrics,
     /// The audit log, unless clients need not log in.
@@ -107,10 +107,15 @@ impl Node {
         let (readiness, tasks, requests) = (Readiness::default(), Tasks::default(), RequestMetrics::default());
         let documents = InForce::default();
         let uploads = Uploads::new(blobs.clone());
-        let upkeep =
-            Upkeep::new(blobs.clone(), documents.clone(), readiness.clone(), kubernetes.clone(), installation.clone());
-        let oci = Arc::new(Oci::new(uploads.clone(), upkeep.pulls().clone(), documents.clone()));
-        let fetcher = Fetcher::new(blobs.clone(), oci.clone(), upkeep.clone());
+        let maintenance = Maintenance::new(
+            blobs.clone(),
+            documents.clone(),
+            readiness.clone(),
+            kubernetes.clone(),
+            installation.clone(),
+        );
+        let oci = Arc::new(Oci::new(uploads.clone(), maintenance.pulls().clone(), documents.clone()));
+        let fetcher = Fetcher::new(blobs.clone(), oci.clone(), maintenance.clone());
         let needs_login = config.auth != Auth::Off;
         let issuer = kubernetes.clone().filter(|_| needs_login);
         let access = Access::new(consensus.clone(), documents.clone(), secret.clone(), &config, issuer);
@@ -126,23 +131,23 @@ impl Node {
         let guard =
             Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, tls);
         Self {
-            running: Running::new(
+            workloads: RunningWorkloads::new(
                 blobs.clone(),
                 oci.clone(),
                 fetcher.clone(),
                 admission.clone(),
                 kubernetes,
-                upkeep.reporters().clone(),
+                maintenance.reporters().clone(),
             ),
-            inspector: Inspector::new(consensus.clone(), oci.clone(), upkeep.clone()),
+            inspector: Inspector::new(consensus.clone(), oci.clone(), maintenance.clone()),
             admission,
             guard: Data::new(guard),
             departure: Departure::default(),
             problems: Problems::default(),
             settings: MemberSettings::default(),
-            feed: Feed::start(consensus.clone(), &tasks, readiness.stopping()),
+            watches: Watches::start(consensus.clone(), &tasks, readiness.stopping()),
             hooks: Hooks::new(consensus.clone(), blobs.peers().clone(), documents.clone(), config.clone()),
-            follows: Follows::new(blobs.clone(), oci.clone(), upkeep.clone()),
+            second_sites: SecondSites::new(blobs.clone(), oci.clone(), maintenance.clone()),
             peers: blobs.peers().clone(),
             config,
             consensus,
@@ -153,7 +158,7 @@ impl Node {
             tasks,
             blobs,
             uploads,
-            upkeep,
+            maintenance,
             oci,
             fetcher,
             requests,

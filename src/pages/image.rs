@@ -23,7 +23,7 @@ use crate::node::Node;
 use crate::registry::image::{Artifact, Descriptor, Manifest, Platform, ShortDigest, TITLE};
 use crate::registry::oci::content;
 use crate::registry::view::{Handout, Item, Purpose, Repository, View};
-use crate::trust::inspection::{ImageSummary, Inspection, PATIENCE, Wanted, platform_name};
+use crate::trust::inspection::{ImageSummary, Inspection, READ_TIMEOUT, Wanted, platform_name};
 use crate::values::escape;
 
 /// The largest manifest or configuration that is shown, in bytes.
@@ -163,8 +163,8 @@ pub(super) async fn show(
     drop(platforms);
     let (tag, digest, listing) = (reference.parse::<Tag>().ok(), image.digest, trust::listing(request));
     let (read, wanted, asked) = (repository.clone(), reference.to_owned(), listing.clone());
-    let users = node.running.users(&view, repository.name(), true).await;
-    let examined = node.inspector.examine(&view, PATIENCE, move |examiner| {
+    let users = node.workloads.users(&view, repository.name(), true).await;
+    let examined = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| {
         let mut inspection = examiner.inspect(&read, (tag.as_ref(), digest), Wanted::Newest, &asked)?;
         users.add_to(&mut inspection, &read.images().versions_in_pods(digest)?);
         Ok((records(&read, &wanted, &image)?, image, inspection))

@@ -20,15 +20,15 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         let content = html! { h1 { "Running" } (form(&text)) (exposure(&node, &View::of(&request)?, &text).await) };
         return Ok(Page { title: "Running", client: &client, freshness, live: Live::No }.show(&content));
     }
-    let (clusters, only) = (node.upkeep.reporters().all().await?, query(&request, "cluster"));
+    let (clusters, only) = (node.maintenance.reporters().all().await?, query(&request, "cluster"));
     let content = html! {
         h1 { "Running" @if let Some(name) = &only { " in " bdi { (name) } } }
-        @if node.running.is_connected() || !clusters.is_empty() { (form("")) }
+        @if node.workloads.is_connected() || !clusters.is_empty() { (form("")) }
         @if !clusters.is_empty() { p {
             "Clusters: " a href="/ui/running" { "all" }
             @for one in &clusters { ", " a href={ "/ui/running?cluster=" (one.name.name()) } { (one.name.name()) } @if one.is_silent { " (silent)" } }
         } }
-        @match node.running.images(&[], only.as_deref()).await {
+        @match node.workloads.images(&[], only.as_deref()).await {
             Err(error) => p.notice { (capitalized(&error.message())) "." },
             Ok(found) => {
                 p.verdict.(if found.would_start == found.images.len() && found.blocked_pods == 0 { "good" } else { "warning" }) { (found.summary()) }
@@ -67,7 +67,7 @@ async fn exposure(node: &Node, view: &View, text: &str) -> Markup {
         Ok(question) => question,
         Err(reason) => return html! { p.notice { (capitalized(&reason)) "." } },
     };
-    let found = match node.running.exposure(&node.inspector, view, question.clone(), None).await {
+    let found = match node.workloads.exposure(&node.inspector, view, question.clone(), None).await {
         Ok(found) => found,
         Err(error) => return html! { p.notice { (capitalized(&error.message())) "." } },
     };

@@ -108,7 +108,7 @@ pub(super) async fn show(
     let freshness = node.catch_up().await?;
     let live = Live::images(node, repository.name().as_str());
     let (listed, wanted, seen, users) =
-        (repository.clone(), asked.clone(), view.clone(), node.running.users(&view, repository.name(), true).await);
+        (repository.clone(), asked.clone(), view.clone(), node.workloads.users(&view, repository.name(), true).await);
     let read = node.inspector.examine(&view, REPORTS_WITHIN, move |examiner| {
         if !listed.exists()? {
             let folder = format!("{listed}/");

@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::registry::oci::content;
 use crate::registry::oci::extract::encoded;
 use crate::registry::view::{Handout, Item, Purpose, Repository, View};
-use crate::trust::inspection::{Assurance, Attachment, AttachmentRole, Fact, Inspection, PATIENCE, WantedRows};
+use crate::trust::inspection::{Assurance, Attachment, AttachmentRole, Fact, Inspection, READ_TIMEOUT, WantedRows};
 
 /// How many findings the page of an image has, and how many rows a page with only one list.
 const FIRST_ROWS: usize = 10;
@@ -205,8 +205,10 @@ pub(super) async fn download(node: web::Data<Node>, request: HttpRequest) -> Res
     let file = |end: &str| (CONTENT_DISPOSITION, format!("attachment; filename=\"{name}{end}\""));
     if query(&request, "predicate").is_some() {
         let view = View::of(&request)?;
-        let content =
-            node.inspector.examine(&view, PATIENCE, move |examiner| examiner.predicate(&repository, &digest)).await?;
+        let content = node
+            .inspector
+            .examine(&view, READ_TIMEOUT, move |examiner| examiner.predicate(&repository, &digest))
+            .await?;
         return Ok(response
             .insert_header(file(if content.starts_with(b"{") { ".json" } else { ".txt" }))
             .body(content));

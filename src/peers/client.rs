@@ -24,7 +24,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long to wait for a connection to a peer that no other can replace: the owner of an upload session, or the holder
 /// of a copy that is to be sealed. Callers turn elsewhere sooner if it stops answering.
-const PATIENT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const LONG_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for a request that does not read or write blobs.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -97,7 +97,7 @@ pub(crate) struct Seal {
 pub(crate) struct PeerClient {
     control: reqwest::Client,
     stream: reqwest::Client,
-    patient: reqwest::Client,
+    long_connect: reqwest::Client,
     dialer: Dialer,
 }
 
@@ -117,8 +117,8 @@ impl PeerClient {
         };
         // A body may take hours, so only the time without progress is limited. Each call does that itself.
         let (control, stream) = (builder().timeout(CONTROL_TIMEOUT).build()?, builder().build()?);
-        let patient = builder().connect_timeout(PATIENT_CONNECT_TIMEOUT).build()?;
-        Ok(Self { control, stream, patient, dialer: dialer.clone() })
+        let long_connect = builder().connect_timeout(LONG_CONNECT_TIMEOUT).build()?;
+        Ok(Self { control, stream, long_connect, dialer: dialer.clone() })
     }
 
     /// The size in bytes of a blob that the peer holds durably, and its promise; `None` if it does not hold it.
@@ -202,7 +202,7 @@ impl PeerClient {
     pub(crate) async fn seal(&self, peer: &Member, upload: Uuid, seal: Seal) -> Result<u64, PeerError> {
         let Seal { digest, size, sums } = seal;
         let url = format!("{}/seal?digest={digest}&size={size}&sums={sums}", self.copy_url(peer, upload));
-        promised_by(peer, self.send(peer, self.patient.post(url).timeout(sync_timeout(size))).await?)
+        promised_by(peer, self.send(peer, self.long_connect.post(url).timeout(sync_timeout(size))).await?)
     }
 
     /// Makes the peer propose its unknown files for collection. Returns how many it found.
@@ -323,7 +323,7 @@ impl PeerClient {
         headers: HeaderMap,
         body: Option<Body>,
     ) -> Result<Response, PeerError> {
-        let mut request = self.patient.request(method, self.upload_url(owner, target)).headers(headers);
+        let mut request = self.long_connect.request(method, self.upload_url(owner, target)).headers(headers);
         if let Some(body) = body {
             request = request.body(body);
         }

@@ -24,7 +24,7 @@ use ipnet::IpNet;
 use serde::Serialize;
 
 use kubernetes::KubernetesConfig;
-pub(crate) use sources::{Flags, Origin, Refused};
+pub(crate) use sources::{Flags, Refused, ValueOrigin};
 
 /// Advice for a node that is not among its own peers.
 pub(crate) const LEFT_OUT: &str =
@@ -421,7 +421,7 @@ fn number(text: &str, max: usize) -> Result<usize, String> {
 pub(crate) struct Loaded {
     /// The settings in effect.
     pub(crate) config: Config,
-    origins: BTreeMap<String, Origin>,
+    origins: BTreeMap<String, ValueOrigin>,
 }
 
 impl Loaded {
@@ -433,7 +433,7 @@ impl Loaded {
         let mut given = sources::merge(flags, environment)?;
         let explicit = sources::parse(&given);
         for (key, value) in computed_defaults(&explicit, &given)? {
-            given.insert(key.to_owned(), value, Origin::Default);
+            given.insert(key.to_owned(), value, ValueOrigin::Default);
         }
         let config =
             Config::from_arg_matches(&sources::parse(&given)).expect("each value was checked when it was read");
@@ -443,7 +443,7 @@ impl Loaded {
         match loaded.config.contradiction() {
             // Blame the setting that was given, not the default that it contradicts.
             Some((keys, reason)) => {
-                let given = keys.iter().find(|key| loaded.origin(key) != Origin::Default);
+                let given = keys.iter().find(|key| loaded.origin(key) != ValueOrigin::Default);
                 let key = given.or(keys.first()).copied().unwrap_or_default();
                 Err(Refused::new(key, loaded.origin(key), reason))
             }
@@ -452,7 +452,7 @@ impl Loaded {
     }
 
     fn unused_certificate(&self) -> Option<Refused> {
-        let reason = if self.origin("tls.enabled") == Origin::Default {
+        let reason = if self.origin("tls.enabled") == ValueOrigin::Default {
             "has no effect, because `listen` is a loopback address, where the node serves plain HTTP: set `tls.enabled = true`"
         } else {
             "has no effect, because `tls.enabled` is false, so the node serves plain HTTP: remove one of the two"
@@ -497,8 +497,8 @@ impl Loaded {
     }
 
     /// The source of the value of `key`, such as `raft.heartbeat`.
-    pub(crate) fn origin(&self, key: &str) -> Origin {
-        self.origins.get(key).cloned().unwrap_or(Origin::Default)
+    pub(crate) fn origin(&self, key: &str) -> ValueOrigin {
+        self.origins.get(key).cloned().unwrap_or(ValueOrigin::Default)
     }
 }
 
@@ -555,12 +555,12 @@ fn computed_defaults(
         if peer_listen.ip().is_unspecified() && !peers.iter().all(|peer| values::is_loopback(peer)) {
             let reason = "must be set, because peer_listen is a wildcard address and some peers are on other machines: \
                           give the host and port that they use to reach this node";
-            return Err(Refused::new("peer_advertise", Origin::Default, reason));
+            return Err(Refused::new("peer_advertise", ValueOrigin::Default, reason));
         }
         if peer_listen.port() == 0 {
             let reason = "must be set, because peer_listen has port 0: give the host and port that other nodes use to \
                           reach this one";
-            return Err(Refused::new("peer_advertise", Origin::Default, reason));
+            return Err(Refused::new("peer_advertise", ValueOrigin::Default, reason));
         }
         defaults.push(("peer_advertise", values::reachable(peer_listen).to_string()));
     }
@@ -571,7 +571,11 @@ fn computed_defaults(
 fn host_name() -> Result<String, Refused> {
     let uname = rustix::system::uname();
     values::node_name(&uname.nodename().to_string_lossy()).map_err(|reason| {
-        Refused::new("name", Origin::Default, format!("must be set, because the host name cannot be used: {reason}"))
+        Refused::new(
+            "name",
+            ValueOrigin::Default,
+            format!("must be set, because the host name cannot be used: {reason}"),
+        )
     })
 }
 

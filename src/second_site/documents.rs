@@ -15,7 +15,7 @@ use flotilla_raft::{
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
-use super::Follows;
+use super::SecondSites;
 use super::compare::DocumentDifferences;
 use super::error::FollowError;
 use super::link::SiteLink;
@@ -66,7 +66,7 @@ impl DocumentCopier {
     /// Takes what has changed. `theirs` is the revision at which a document last changed at the other site.
     pub(super) async fn take(
         &mut self,
-        site: &Follows,
+        site: &SecondSites,
         record: &FollowRecord,
         link: &SiteLink,
         theirs: u64,
@@ -100,7 +100,7 @@ impl DocumentCopier {
 
 /// One look at the documents of the other site.
 struct CopyRound<'a> {
-    site: &'a Follows,
+    site: &'a SecondSites,
     record: FollowRecord,
     link: &'a SiteLink,
     here: Offer,

@@ -11,7 +11,7 @@ use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use super::Follows;
+use super::SecondSites;
 use super::backlog::{Backlog, FollowerTask, ShownError};
 use super::documents::{DocumentCopier, Selection};
 use super::error::FollowError;
@@ -36,7 +36,7 @@ pub(super) type Transfers = Arc<Mutex<HashMap<Digest, Arc<tokio::sync::Mutex<Par
 
 /// One `follow` document in the role of a follower, on the leader.
 pub(super) struct Follower {
-    pub(super) site: Follows,
+    pub(super) site: SecondSites,
     /// Its state when this began.
     pub(super) record: FollowRecord,
     pub(super) link: SiteLink,
@@ -53,7 +53,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(site: Follows, record: FollowRecord, mut link: SiteLink, transfers: Transfers) -> Self {
+    pub(super) fn new(site: SecondSites, record: FollowRecord, mut link: SiteLink, transfers: Transfers) -> Self {
         link.expect(&record);
         let selection = if record.is_exact { Selection::Everything } else { Selection::Restrictions };
         Self {

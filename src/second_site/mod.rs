@@ -49,7 +49,7 @@ use crate::blobs::Blobs;
 use crate::documents::follow::Follow;
 use crate::documents::in_force::Versioned;
 use crate::peers::supervisor::Supervisor;
-use crate::registry::maintenance::Upkeep;
+use crate::registry::maintenance::Maintenance;
 use crate::registry::oci::Oci;
 use error::FollowError;
 use link::SiteLink;
@@ -70,11 +70,11 @@ const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
 /// The sites that this cluster follows, on one node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Follows {
+pub(crate) struct SecondSites {
     consensus: Consensus,
     blobs: Blobs,
     oci: Arc<Oci>,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     supervisor: Supervisor,
 }
 
@@ -94,12 +94,12 @@ impl Declared {
     }
 }
 
-impl Follows {
-    /// Nothing is copied until [`Follows::start`].
-    pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, upkeep: Upkeep) -> Self {
+impl SecondSites {
+    /// Nothing is copied until [`SecondSites::start`].
+    pub(crate) fn new(blobs: Blobs, oci: Arc<Oci>, maintenance: Maintenance) -> Self {
         let consensus = blobs.consensus().clone();
         let supervisor = Supervisor::new(consensus.clone(), blobs.peers().clone());
-        Self { consensus, blobs, oci, upkeep, supervisor }
+        Self { consensus, blobs, oci, maintenance, supervisor }
     }
 
     /// Starts the task that follows while this node leads, and those of every node.
@@ -110,7 +110,7 @@ impl Follows {
         });
         tasks.every("contacts with other sites", REFRESH_EVERY, self, |this| async move {
             if !this.consensus.registry().follows()?.is_empty() {
-                this.upkeep.contacts().refresh().await;
+                this.maintenance.contacts().refresh().await;
             }
             Ok::<_, StorageError>(())
         });
@@ -131,7 +131,7 @@ impl Follows {
     fn declared(&self) -> Result<Vec<Declared>, StorageError> {
         let registry = self.consensus.registry();
         let mut all = Vec::new();
-        for (name, follow) in self.upkeep.documents().follows(registry)? {
+        for (name, follow) in self.maintenance.documents().follows(registry)? {
             let caches = if self.is_upgraded() { Some(self.offer(&follow.content).caches()?) } else { None };
             all.push(Declared { record: registry.follow(&name)?, name, follow, caches });
         }
@@ -146,7 +146,7 @@ impl Follows {
     fn offer(&self, follow: &Follow) -> Offer {
         Offer {
             registry: self.consensus.registry().clone(),
-            upstreams: self.upkeep.documents().upstreams(),
+            upstreams: self.maintenance.documents().upstreams(),
             scope: follow.scope.clone(),
             has_accounts: follow.copies_accounts,
             level: self.consensus.level(),

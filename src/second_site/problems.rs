@@ -6,7 +6,7 @@ use flotilla_raft::WholeState as _;
 use flotilla_raft::second_site::{FollowRecord, FollowRole};
 use flotilla_storage::StorageError;
 
-use super::Follows;
+use super::SecondSites;
 use super::role_check::BOTH_LEAD;
 use super::status::{FollowState, FollowStatus};
 use crate::process::problems::{Problem, ProblemKind};
@@ -19,7 +19,7 @@ const LAGS_AFTER: u64 = 5 * 60;
 /// From which difference on the clocks of two sites are a problem, in milliseconds. A slow answer also looks like one.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 
-impl Follows {
+impl SecondSites {
     /// The problems of all documents. Blocks.
     ///
     /// # Errors

@@ -111,7 +111,7 @@ impl Follower {
             unreadable,
             is_account_circle,
         };
-        self.site.upkeep.contacts().hear_source(self.record.name.clone(), contact);
+        self.site.maintenance.contacts().hear_source(self.record.name.clone(), contact);
     }
 
     /// Stores the lag, so that every node can show it.

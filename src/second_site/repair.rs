@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::error::FollowError;
 use super::link::{SiteLink, interrupted};
-use super::{Declared, Follows};
+use super::{Declared, SecondSites};
 use crate::blobs::StagingWriter;
 use crate::process::blocking::blocking;
 use crate::registry::maintenance::Rate;
@@ -28,7 +28,7 @@ const PAGE: usize = 1000;
 /// The most repositories that are named when the other site is asked for one blob.
 const HOLDERS_MAX: usize = 3;
 
-impl Follows {
+impl SecondSites {
     /// Runs on every node, until it is told to stop.
     pub(super) async fn keep_repairing(self, task: Task) {
         let mut failed = HashMap::<Digest, Instant>::new();

@@ -9,7 +9,7 @@ use flotilla_raft::{DocumentKind, DocumentName, Outcome, RepositoryName, Tag, Wh
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
-use super::Follows;
+use super::SecondSites;
 use super::protocol::name_hash;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -23,7 +23,7 @@ pub(crate) struct FollowedRead {
     image: Option<String>,
 }
 
-impl Follows {
+impl SecondSites {
     fn record_of(&self, repository: &RepositoryName) -> Result<Option<FollowRecord>, StorageError> {
         let registry = self.consensus.registry();
         let Some(record) = registry.follows()?.into_iter().find(|record| record.is_read_only(repository)) else {
@@ -31,7 +31,7 @@ impl Follows {
         };
         // A record of level 7 does not name the caches.
         let is_followed =
-            record.knows_caches() || self.upkeep.documents().upstreams().of(registry, repository)?.is_none();
+            record.knows_caches() || self.maintenance.documents().upstreams().of(registry, repository)?.is_none();
         Ok(is_followed.then_some(record))
     }
 
@@ -78,10 +78,10 @@ impl Follows {
         }
     }
 
-    /// Checks a request of the Distribution API. Returns what [`Follows::explain`] needs if it reads from a followed repository.
+    /// Checks a request of the Distribution API. Returns what [`SecondSites::explain`] needs if it reads from a followed repository.
     ///
     /// # Errors
-    /// Those of [`Follows::check_change`].
+    /// Those of [`SecondSites::check_change`].
     pub(crate) fn check_request(&self, route: &Route, method: &Method) -> Result<Option<Box<FollowedRead>>, HttpError> {
         let Some(repository) = route.repository() else { return Ok(None) };
         if !method.is_safe() {

@@ -7,7 +7,7 @@ use flotilla_raft::second_site::{FollowLag, FollowRecord, FollowRole, Lead};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::Follows;
+use super::SecondSites;
 use super::compare::first_loss;
 use super::documents::{DocumentCopier, Selection};
 use super::error::FollowError;
@@ -29,7 +29,7 @@ const SUCCESSOR_REPLACED: &str = "the site that was to take over has been restor
 
 /// One `follow` document in any role but that of a follower, on the leader.
 pub(super) struct SiteWatch {
-    site: Follows,
+    site: SecondSites,
     /// Its state when this began.
     record: FollowRecord,
     link: SiteLink,
@@ -39,7 +39,7 @@ pub(super) struct SiteWatch {
 }
 
 impl SiteWatch {
-    pub(super) fn new(site: Follows, record: FollowRecord, link: SiteLink) -> Self {
+    pub(super) fn new(site: SecondSites, record: FollowRecord, link: SiteLink) -> Self {
         let here = site.offer(&link.follow);
         Self { site, record, link, here, answers: watch::Sender::new(None) }
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use super::Follows;
+use super::SecondSites;
 use crate::documents::follow::scope;
 use crate::http::error::{Code, HttpError};
 
@@ -89,7 +89,7 @@ impl SiteRole {
     }
 }
 
-impl Follows {
+impl SecondSites {
     /// The roles, for a backup. Blocks.
     ///
     /// # Errors

@@ -13,7 +13,7 @@ use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Declared, Follows};
+use super::{Declared, SecondSites};
 use crate::peers::supervisor::WorkerFailure;
 use crate::registry::other_clusters::contacts::{Aged, SILENT_AFTER, SourceContact};
 use crate::values::timestamp::{duration, rfc3339};
@@ -221,7 +221,7 @@ fn state_and_error(record: &FollowRecord, lag: &FollowLag) -> (FollowState, Opti
     }
 }
 
-impl Follows {
+impl SecondSites {
     pub(super) fn status(&self, record: &FollowRecord) -> Result<FollowStatus, StorageError> {
         let registry = self.consensus.registry();
         let now_ms = self.consensus.now_ms();
@@ -236,7 +236,7 @@ impl Follows {
 
     /// The last answer that a document has got in its present role.
     pub(super) fn contact(&self, record: &FollowRecord) -> Option<Aged<SourceContact>> {
-        self.upkeep.contacts().source(&record.name).filter(|heard| heard.contact.role_since == record.since)
+        self.maintenance.contacts().source(&record.name).filter(|heard| heard.contact.role_since == record.since)
     }
 
     /// The status of each document, by name. Blocks.

@@ -9,7 +9,7 @@ use flotilla_raft::{PostponedManifest, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Follows;
+use super::SecondSites;
 use super::backlog::WAITING_MAX;
 use super::error::FollowError;
 use crate::process::blocking::blocking;
@@ -28,14 +28,14 @@ const ONE_ENTRY: usize = 200;
 /// Manifests in their repositories.
 pub(super) type Manifests = BTreeSet<(RepositoryName, Digest)>;
 
-impl Follows {
+impl SecondSites {
     /// Those of some manifests that belong to an image that runs here, according to the last reports. If the API server does not
     /// answer, all images count as running. An attachment never does: it may be a signature that was withdrawn.
     pub(super) async fn running(&self, record: &FollowRecord, manifests: Manifests) -> Result<Manifests, StorageError> {
         if manifests.is_empty() {
             return Ok(manifests);
         }
-        let in_use = timeout(LISTED_WITHIN, self.upkeep.recently_in_use_besides(record.source)).await;
+        let in_use = timeout(LISTED_WITHIN, self.maintenance.recently_in_use_besides(record.source)).await;
         let in_use = in_use.ok().and_then(Result::ok);
         let registry = self.consensus.registry().clone();
         blocking(move || {

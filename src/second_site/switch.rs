@@ -17,7 +17,7 @@ use super::link::SiteLink;
 use super::offer::Offer;
 use super::protocol::{SOURCE_HAS_STOPPED, SiteInfo};
 use super::status::{FollowStatus, SiteSwitch};
-use super::{Declared, FIRST_ANSWER_WITHIN, Follows};
+use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 use crate::documents::follow::Follow;
 use crate::http::error::{Code, HttpError, blocking_http};
 
@@ -28,7 +28,7 @@ const NUMBER_WITHIN: Duration = Duration::from_secs(2);
 const ATTEMPTS_MAX: usize = 5;
 
 /// How long a hand-over waits for the other site to come close, and then for it to take over.
-const PATIENCE: Duration = Duration::from_secs(25);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A follower is close if what it lacks is no older and no larger than this.
 const CLOSE: Duration = Duration::from_secs(3);
@@ -84,7 +84,7 @@ pub(crate) struct LocalImage {
     pub(crate) immutable: Option<String>,
 }
 
-impl Follows {
+impl SecondSites {
     async fn find(&self, name: &DocumentName) -> Result<Option<Declared>, HttpError> {
         let this = self.clone();
         Ok(blocking_http(move || this.declared()).await?.into_iter().find(|declared| declared.name == *name))
@@ -194,7 +194,7 @@ impl Follows {
         }
         let asked = timeout(NUMBER_WITHIN, async { self.link(follow).await?.site(None).await }).await;
         let above = asked.ok().and_then(Result::ok).map_or(0, |other| other.lead().number);
-        self.upkeep.contacts().refresh().await;
+        self.maintenance.contacts().refresh().await;
         let mut attempts = 1;
         loop {
             let (_, record) = self.current(name).await?;
@@ -219,7 +219,7 @@ impl Follows {
     /// Swaps roles with the site that follows this one.
     ///
     /// # Errors
-    /// As [`Follows::take_over`]; 409 if the other site is not ready, or does not take over in time.
+    /// As [`SecondSites::take_over`]; 409 if the other site is not ready, or does not take over in time.
     pub(crate) async fn hand_over(&self, name: &DocumentName) -> Result<FollowStatus, HttpError> {
         let (follow, record) = self.current(name).await?;
         if record.role == FollowRole::Leading {
@@ -232,7 +232,7 @@ impl Follows {
                 "this site does not lead: run `flotilla follow hand-over` at the one that does",
             ));
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + HAND_OVER_TIMEOUT;
         while Instant::now() < deadline {
             match self.consensus.registry().follow(name)? {
                 Some(record) if record.role == FollowRole::Following => return Ok(self.status(&record)?),
@@ -251,7 +251,7 @@ impl Follows {
 
     /// Waits until the other site is so close that pushes will only pause briefly. Returns the action that pauses them.
     async fn await_follower(&self, link: &SiteLink) -> Result<FollowAction, HttpError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + HAND_OVER_TIMEOUT;
         while Instant::now() < deadline {
             let site = link.site(None).await?;
             if !site.follows_you || !site.has_same_repositories {
@@ -284,7 +284,7 @@ impl Follows {
     /// Lists what only this site has. Unless that is a dry run, it then follows the other one.
     ///
     /// # Errors
-    /// As [`Follows::take_over`]; 409 if the other site does not answer, follows this one, or led before it.
+    /// As [`SecondSites::take_over`]; 409 if the other site does not answer, follows this one, or led before it.
     pub(crate) async fn resume(&self, name: &DocumentName, options: ResumeOptions) -> Result<OnlyHere, HttpError> {
         let (follow, record) = self.current(name).await?;
         let mut link = self.link(follow).await?;

@@ -8,7 +8,7 @@ use flotilla_raft::{Pulled, WholeState as _};
 use flotilla_storage::StorageError;
 use tokio::time::{Instant, sleep};
 
-use super::Follows;
+use super::SecondSites;
 use super::error::FollowError;
 use super::link::SiteLink;
 use crate::documents::cluster::REPORT_EVERY;
@@ -38,7 +38,7 @@ struct SentReport {
     asked: u64,
 }
 
-impl Follows {
+impl SecondSites {
     /// Reports every few minutes, and whenever the source asks for it. A source with release 0.14 takes no reports.
     pub(super) async fn keep_reporting(&self, link: &SiteLink) -> Infallible {
         let mut last: Option<SentReport> = None;
@@ -51,7 +51,7 @@ impl Follows {
             }
             if last.is_some_and(|last| last.asked != asked) {
                 // A cluster that does not answer in time still has its last report.
-                let _ = self.upkeep.renew_cluster_reports(CLUSTERS_WITHIN).await;
+                let _ = self.maintenance.renew_cluster_reports(CLUSTERS_WITHIN).await;
             }
             let sent = SentReport { at: Instant::now(), time_ms: self.consensus.now_ms(), asked };
             let since_ms = last.map_or(0, |last| last.time_ms.min(sent.time_ms).saturating_sub(OVERLAP_MS));
@@ -73,8 +73,8 @@ impl Follows {
 
     async fn report(&self, link: &SiteLink, source: uuid::Uuid, since_ms: u64, asked: u64) -> Result<(), FollowError> {
         // A node that does not answer reports its pulls later.
-        let _ = self.upkeep.report_pulls().await;
-        let in_use = self.upkeep.in_use_besides(source).await;
+        let _ = self.maintenance.report_pulls().await;
+        let in_use = self.maintenance.in_use_besides(source).await;
         if let Err(error) = &in_use {
             tracing::warn!(follow = link.follow.name, %error, "cannot tell what runs here, so the source keeps the last list");
         }

@@ -9,13 +9,13 @@ use super::error::FollowError;
 use super::follower::{Follower, Transfers};
 use super::link::SiteLink;
 use super::role_check::SiteWatch;
-use super::{Declared, FIRST_ANSWER_WITHIN, Follows};
+use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 use crate::peers::supervisor::Worker;
 use crate::process::blocking::blocking;
 
 /// The work for one document in one role.
 pub(super) struct SiteWorker {
-    pub(super) site: Follows,
+    pub(super) site: SecondSites,
     pub(super) declared: Declared,
 }
 
@@ -65,7 +65,7 @@ impl SiteWorker {
     }
 }
 
-impl Follows {
+impl SecondSites {
     /// Puts a document into effect.
     async fn define(&self, declared: &Declared, link: &SiteLink) -> Result<(), FollowError> {
         let former = declared.record.as_ref();

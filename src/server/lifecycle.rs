@@ -203,7 +203,7 @@ fn start_tasks(node: &web::Data<Node>) {
         blocking(move || reserve::hold(&config.data_dir).map(drop)).await?
     });
     health::watch(node);
-    node.guard.shares().connections.start(tasks);
+    node.guard.pools().connections.start(tasks);
     node.admission.start(tasks);
     recovery::withdraw_once_healthy(tasks, consensus.clone(), config.data_dir.clone());
     node.secret.follow(tasks, consensus.clone());
@@ -351,14 +351,14 @@ async fn start(node: web::Data<Node>, task: Task) {
     if let Err(problem) = kept.await.map_err(anyhow::Error::from).and_then(|kept| kept) {
         tracing::error!(reason = format!("{problem:#}"), "cannot store the cluster's id");
     }
-    node.upkeep.limit_storage(&node.tasks).await;
-    node.upkeep.start(&node.tasks);
+    node.maintenance.limit_storage(&node.tasks).await;
+    node.maintenance.start(&node.tasks);
     node.uploads.start(&node.tasks);
-    node.running.start(&node.tasks);
+    node.workloads.start(&node.tasks);
     node.inspector.start(&node.tasks);
     node.fetcher.start(&node.tasks);
     node.hooks.start(&node.tasks);
-    node.follows.start(&node.tasks);
+    node.second_sites.start(&node.tasks);
     declared::start(&node);
     node.tasks.spawn("zone", |task| founding::take_seat(consensus.clone(), config.zone.clone(), task));
     let (mut began, mut recognised) = (Instant::now(), Instant::now());
@@ -492,7 +492,7 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
     node.readiness.stop();
     node.tasks.stop();
     if node.readiness.is_started() {
-        tokio::spawn(node.upkeep.clone().finish());
+        tokio::spawn(node.maintenance.clone().finish());
     }
     if is_graceful {
         consensus.hand_over().await;

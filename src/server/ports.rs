@@ -155,7 +155,7 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         TlsAcceptor::from(Arc::new(config))
     });
-    let connections = node.guard.shares().connections.clone();
+    let connections = node.guard.pools().connections.clone();
     let app = move || {
         App::new()
             .app_data(node.clone())
@@ -202,7 +202,7 @@ fn serve_webhooks(
     certificate: &Arc<PortCertificate>,
 ) -> anyhow::Result<ServerHandle> {
     // Anyone can connect, and must not take the open files of the other ports.
-    let connections_max = node.guard.shares().connections.limit() / 4;
+    let connections_max = node.guard.pools().connections.limit() / 4;
     let validate = |node: Data<Node>, request, body| webhooks::validate(node.admission.clone(), request, body);
     let confirm = |node: Data<Node>, request, body| webhooks::confirm(node.admission.clone(), request, body);
     let mutate = |node: Data<Node>, request, body| webhooks::mutate(node.admission.clone(), request, body);
@@ -245,10 +245,10 @@ async fn distribution(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let route = request.extensions_mut().remove::<Route>().ok_or_else(HttpError::no_such_endpoint)?;
-    let followed = node.follows.check_request(&route, request.method())?;
+    let followed = node.second_sites.check_request(&route, request.method())?;
     let served = cache::serve(&node.fetcher, &request, route, payload).await;
     match followed {
-        Some(read) => served.map_err(|error| node.follows.explain(&read, error)),
+        Some(read) => served.map_err(|error| node.second_sites.explain(&read, error)),
         None => served,
     }
 }

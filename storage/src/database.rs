@@ -13,7 +13,7 @@ use crate::sync;
 
 /// A database that this process has just dropped may hold sled's own lock a little longer, in one of sled's threads.
 /// The lock of the data directory keeps other processes out, so it is safe to wait.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The largest value that is ever passed to sled, in bytes. Pages over about 128 KiB are stored in files that sled
 /// never syncs, and a leaf only splits when it has more than 16 entries.
@@ -52,7 +52,7 @@ impl Database {
         let db = loop {
             match caught(path, "opening", || config.open()) {
                 Ok(db) => break db,
-                Err(error) if is_locked(&error) && started.elapsed() < LOCK_PATIENCE => {
+                Err(error) if is_locked(&error) && started.elapsed() < LOCK_TIMEOUT => {
                     std::thread::sleep(Duration::from_millis(10));
                 }
                 Err(error) => return Err(error),

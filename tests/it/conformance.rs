@@ -22,7 +22,7 @@ const DEFAULT_CHECKS: [(&str, u64); 3] = [("tests", 854), ("skipped", 4), ("disa
 const ALL_CHECKS: u64 = 1032;
 /// What turns everything on.
 const EVERYTHING: [(&str, &str); 2] = [("OCI_VERSION", "dev"), ("OCI_DATA_SPARSE", "true")];
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Into the run, which takes some seconds.
 const KILLED_AFTER: Duration = Duration::from_secs(1);
 
@@ -130,7 +130,7 @@ async fn run(program: &PathBuf, url: &str, settings: &[(&str, &str)]) -> Result<
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let output = timeout(PATIENCE, child.wait_with_output()).await.context("it did not end")??;
+    let output = timeout(TIMEOUT, child.wait_with_output()).await.context("it did not end")??;
     let report = std::fs::read_to_string(results.path().join("results/junit.xml")).context("no report")?;
     let text = || String::from_utf8_lossy(&[&*output.stdout, &output.stderr].concat()).into_owned();
     ensure!(output.status.success(), "{}: {}", output.status, failures(&report).unwrap_or_else(text));

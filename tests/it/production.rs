@@ -22,7 +22,7 @@ use chaos_tests::client::{self, Client, Way, plain_http};
 use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::Image;
 use chaos_tests::process::Process;
-use chaos_tests::wait::{patiently, until};
+use chaos_tests::wait::{until, with_retries};
 use chaos_tests::{ports, tools};
 use reqwest::Certificate;
 use serde_json::Value;
@@ -35,7 +35,7 @@ const CLIENT: &str = "client";
 const DOCKER_HUB: &str = r#"images: "docker.io/**""#;
 const KILL: &str = "ssh n1.registry.example.com systemctl kill --signal KILL flotilla";
 /// Several of the page's scrape intervals, and longer than a drill takes to reach its command.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 #[ignore = "slow"]
@@ -102,7 +102,7 @@ async fn check_alerts(site: &Site, page: &str) -> Result<()> {
         Ok(response["data"]["result"].as_array().with_context(|| format!("{query}: {response}"))?.len())
     };
     let field = |name| page.lines().filter_map(move |line| line.trim().strip_prefix(name));
-    patiently(PATIENCE, "Prometheus sees a healthy cluster", async || {
+    with_retries(TIMEOUT, "Prometheus sees a healthy cluster", async || {
         let scraped = matches("flotilla_raft_is_leader").await?;
         ensure!(scraped == NODES.len(), "{scraped} nodes were scraped");
         // A busy machine can have any warning. Without the node exporter, the backup counts as missing.
@@ -276,7 +276,7 @@ impl Site {
         let mut n1 = self.services.remove("n1").context("n1 does not run")?;
         let drill = output(self.shell(ADMIN, &line.replace(KILL, &format!("sh -c 'kill -KILL {}'", n1.id()))));
         let restart = async {
-            until(PATIENCE, "the drill kills n1", async || n1.ended().ok().flatten()).await?;
+            until(TIMEOUT, "the drill kills n1", async || n1.ended().ok().flatten()).await?;
             self.start_node("n1")
         };
         let (report, ()) = tokio::try_join!(drill, restart)?;

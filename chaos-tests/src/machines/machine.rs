@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::{PATH, SOON};
 use crate::namespaces::run;
 use crate::process::{self, Signal};
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const BOOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/machines/boot");
 
@@ -48,7 +48,7 @@ impl Machine {
         command.args(["--net", BOOT, &self.number.to_string()]).env_clear().envs(self.variables.clone());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         *self.boot.lock() = Some(process::spawn(command)?);
-        let has_ended = patiently(SOON, "the machine boots", async || {
+        let has_ended = with_retries(SOON, "the machine boots", async || {
             if self.boot.lock().as_mut().context("it is off")?.try_wait()?.is_some() {
                 return Ok(true);
             }
@@ -97,7 +97,7 @@ impl Machine {
         let id = || anyhow::Ok(fs::read_to_string(self.file("/run/kubelet.pid")?)?);
         let old = id()?;
         self.run(&format!("kill {old}")).await?;
-        patiently(SOON, "the kubelet starts", async || {
+        with_retries(SOON, "the kubelet starts", async || {
             ensure!(id()? != old, "the old one still runs");
             // The port of its health check.
             self.run(": </dev/tcp/127.0.0.1/10248").await.map(drop)

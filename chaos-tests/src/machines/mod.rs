@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use crate::kubernetes::Kubernetes;
 use crate::namespaces::run;
 use crate::tools;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 pub use machine::Machine;
 
 /// What the process must be started with, in new network and mount namespaces. If the test is killed, even with its whole
@@ -155,7 +155,7 @@ impl Machines {
         images::write_archive(&images::sleeper("pause")?, "localhost/pause:1", &pause)?;
         self.load(&pause, "localhost/pause:1").await?;
         self.create_volumes().await?;
-        patiently(SOON, "all machines are ready", async || {
+        with_retries(SOON, "all machines are ready", async || {
             for machine in &self.all {
                 ensure!(self.is_ready(machine).await?, "{} is not", machine.name);
             }

@@ -17,7 +17,7 @@ use crate::workload::{Pushes, random, until_served};
 const WORKERS: u64 = 6;
 /// The promise: every acknowledged push is on every node within this time of the restart.
 const BACK_WITHIN: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const AT_LEAST: usize = 20;
 
 /// Kills all nodes at once that many times; prints the median and the longest time until all was back.
@@ -35,7 +35,7 @@ async fn run(cluster: &Cluster, times: u32, seed: u64) -> anyhow::Result<()> {
         let began = history.now();
         let name = format!("power-{round}");
         let pushes = Pushes::start(cluster, &history, seed.wrapping_add(round.into()), &name, WORKERS);
-        until(PATIENCE, "pushes succeed", async || {
+        until(TIMEOUT, "pushes succeed", async || {
             (history.acknowledged(began, history.now()).len() >= AT_LEAST).then_some(())
         })
         .await?;
@@ -53,7 +53,7 @@ async fn run(cluster: &Cluster, times: u32, seed: u64) -> anyhow::Result<()> {
         let took = restarted.elapsed();
         println!("{round}/{times}: {} pushes on every node {took:.2?} after the restart", acknowledged.len());
         back.push(took);
-        cluster.wait_ready(PATIENCE).await?;
+        cluster.wait_ready(TIMEOUT).await?;
     }
     println!(
         "until every acknowledged push was on every node: median {:.2?}, longest {:.2?}",
@@ -62,7 +62,7 @@ async fn run(cluster: &Cluster, times: u32, seed: u64) -> anyhow::Result<()> {
     );
     let healed = history.now();
     let everything = history.acknowledged(Duration::ZERO, healed);
-    let served = until_served(cluster, &history, &all(cluster), &everything, PATIENCE).await;
+    let served = until_served(cluster, &history, &all(cluster), &everything, TIMEOUT).await;
     none_of("acknowledged push lost", &lost_pushes(&history.snapshot(), healed, &names(cluster)))?;
     served?;
     println!("{} acknowledged pushes in all, none lost", everything.len());

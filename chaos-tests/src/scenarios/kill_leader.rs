@@ -15,7 +15,7 @@ use crate::workload::{Pushes, random, until_served};
 
 const WORKERS: usize = 4;
 /// How long the scenario looks on before it gives up, to say how long it really took.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const HEALED_WITHIN: Duration = Duration::from_secs(30);
 /// Pushes begun after the kill that must succeed before it counts as survived.
 const GOES_ON: usize = 10;
@@ -102,7 +102,7 @@ async fn run(cluster: &Cluster, end: End, times: u32, seed: u64) -> anyhow::Resu
 
 /// Waits for that many acknowledged pushes which began after the moment.
 async fn pushed_since(history: &History, moment: Duration, count: usize) -> anyhow::Result<()> {
-    until(PATIENCE, "pushes go on", async || {
+    until(TIMEOUT, "pushes go on", async || {
         let operations = history.snapshot();
         let begun = operations
             .iter()

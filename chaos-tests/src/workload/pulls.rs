@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const PACE: Duration = Duration::from_millis(100);
 
 /// An election in between may take its time.
-const PATIENT: Duration = Duration::from_secs(15);
+const PULL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Pulls of acknowledged pushes under way, one worker for each node, until [`Pulls::end`].
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Pulls {
     pub fn start(cluster: &Cluster, history: &Arc<History>, seed: u64) -> Self {
         let mut pulls = Self { over: Arc::default(), workers: JoinSet::new() };
         for (number, node) in cluster.nodes().iter().enumerate() {
-            let client = cluster.client_of(node).with_timeout(PATIENT);
+            let client = cluster.client_of(node).with_timeout(PULL_TIMEOUT);
             let (name, history, over) = (node.name.clone(), Arc::clone(history), Arc::clone(&pulls.over));
             let mut random = random(seed, 2, number as u64);
             pulls.workers.spawn(async move {

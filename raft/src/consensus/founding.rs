@@ -157,8 +157,8 @@ impl Consensus {
                 Ok(Some(cluster_id)) => return tracing::info!(%cluster_id, "this node belongs to a cluster"),
                 Ok(None) if self.leader() == Some(self.node_id()) => {
                     let waited = first_leader_seen.map_or(Duration::ZERO, |seen| seen.elapsed());
-                    let patience = LEVEL_RAISED_WITHIN.saturating_sub(waited).max(LEVEL_WAIT_MIN);
-                    if let Err(problem) = self.propose_id(patience).await {
+                    let max_wait = LEVEL_RAISED_WITHIN.saturating_sub(waited).max(LEVEL_WAIT_MIN);
+                    if let Err(problem) = self.propose_id(max_wait).await {
                         tracing::debug!(error = %problem, "cannot give the cluster an id yet");
                     }
                 }
@@ -170,9 +170,9 @@ impl Consensus {
     }
 
     /// Raises the level of the state first, so that a new cluster does not begin with an old one.
-    async fn propose_id(&self, patience: Duration) -> Result<(), ProposeError> {
+    async fn propose_id(&self, max_wait: Duration) -> Result<(), ProposeError> {
         let began = Instant::now();
-        while self.level() < self.options().levels.highest && began.elapsed() < patience {
+        while self.level() < self.options().levels.highest && began.elapsed() < max_wait {
             // There is no quorum until the other nodes have answered the first pings.
             let _ = self.upgrade().await;
             tokio::time::sleep(LOOK_EACH).await;

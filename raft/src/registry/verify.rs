@@ -17,7 +17,7 @@ use crate::second_site::{Era, FollowLag, FollowerRecord, MissingTags};
 use crate::second_site_records::FollowRecords;
 use crate::secrets::{AccountSecret, EndedRecord, Fingerprint};
 use crate::state_machine::journal::envelopes;
-use crate::state_machine::{Layout, keys};
+use crate::state_machine::{ClusterLayout, keys};
 use crate::state_store::{AppliedRow, Checksum};
 
 impl Registry {
@@ -130,7 +130,7 @@ impl Registry {
         } else if is(keys::space_rules()) {
             self.verify_as::<SpaceRecord>(key, stored)
         } else if is(keys::layout()) {
-            self.verify_as::<Layout>(key, stored)
+            self.verify_as::<ClusterLayout>(key, stored)
         } else if is(keys::total_size()) {
             self.verify_as::<TotalSize>(key, stored)
         } else if key.starts_with(&keys::cursors()) {

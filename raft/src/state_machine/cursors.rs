@@ -9,7 +9,7 @@ use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 
 /// Gives a new hook a cursor behind the entry that creates it, and removes that of a deleted one.
-pub(super) fn follow_document(state: &mut State<'_>, name: &DocumentName, exists: bool) -> Result<(), StorageError> {
+pub(super) fn on_document_change(state: &mut State<'_>, name: &DocumentName, exists: bool) -> Result<(), StorageError> {
     if name.kind() != DocumentKind::Hook {
         return Ok(());
     }

@@ -89,11 +89,11 @@ fn write(
         state.put(keys::document_version(name, state.index()), &new_version(state, name, text.clone()))?;
         state.put(keys::kind_revision_of(name), &state.index())?;
         forget_versions(state, name, VERSIONS_MAX)?;
-        cursors::follow_document(state, name, text.is_some())?;
+        cursors::on_document_change(state, name, text.is_some())?;
         if text.is_none() {
             read_only::release(state, name)?;
         }
-        other_clusters::follow_document(state, name, text.is_some())?;
+        other_clusters::on_document_change(state, name, text.is_some())?;
     }
     for (block, digests) in blocked {
         blocks::set(state, block, digests)?;

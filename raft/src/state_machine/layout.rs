@@ -11,14 +11,14 @@ use crate::wire::{self, Kind};
 
 /// The row with the layout. Members that are not in it have the default seat.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Layout {
+pub(crate) struct ClusterLayout {
     /// The log index at which the layout or the membership last changed.
     pub(crate) revision: u64,
     /// The seats of members that differ from the default.
     pub(crate) seats: BTreeMap<NodeId, Seat>,
 }
 
-impl Layout {
+impl ClusterLayout {
     /// Loads the stored layout.
     ///
     /// # Errors

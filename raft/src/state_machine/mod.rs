@@ -44,7 +44,7 @@ use flotilla_storage::StorageError;
 
 pub(crate) use documents::load_rules;
 pub use documents::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
-pub(crate) use layout::Layout;
+pub(crate) use layout::ClusterLayout;
 pub(crate) use listings::ALL_LISTED;
 pub(crate) use reader::Reader;
 pub(crate) use repositories::EARLIER_DELETIONS_MAX;

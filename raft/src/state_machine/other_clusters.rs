@@ -12,7 +12,7 @@ use crate::names::DocumentName;
 use crate::other_clusters::{ReportChange, ReportHead, ReportedImage};
 
 /// Expects a cluster that is declared, and forgets the report of one that is retired.
-pub(super) fn follow_document(state: &mut State<'_>, name: &DocumentName, exists: bool) -> Result<(), StorageError> {
+pub(super) fn on_document_change(state: &mut State<'_>, name: &DocumentName, exists: bool) -> Result<(), StorageError> {
     let key = keys::report_head(name);
     if name.kind() != DocumentKind::Cluster || exists == state.exists(&key)? {
         return Ok(());

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
-use super::{Layout, Reader, keys, long_rows};
+use super::{ClusterLayout, Reader, keys, long_rows};
 use crate::actor;
 use crate::answer::Refusal;
 use crate::command::Proposal;
@@ -51,7 +51,7 @@ pub(crate) struct State<'a> {
     /// The origins of the documents that the current entry copies.
     document_origins: Vec<(DocumentName, CopyOrigin)>,
     rules: Arc<Rules>,
-    layout: Layout,
+    layout: ClusterLayout,
     requests: &'a mut Requests,
     collected: Vec<(u64, Digest)>,
 }
@@ -64,7 +64,7 @@ impl<'a> State<'a> {
         members: BTreeSet<NodeId>,
         time_ms: u64,
         rules: Arc<Rules>,
-        layout: Layout,
+        layout: ClusterLayout,
         requests: &'a mut Requests,
     ) -> Self {
         Self {
@@ -131,11 +131,11 @@ impl<'a> State<'a> {
     }
 
     /// The layout, by which blobs are placed.
-    pub(crate) fn layout(&self) -> &Layout {
+    pub(crate) fn layout(&self) -> &ClusterLayout {
         &self.layout
     }
 
-    pub(super) fn put_layout(&mut self, layout: Layout) -> Result<(), StorageError> {
+    pub(super) fn put_layout(&mut self, layout: ClusterLayout) -> Result<(), StorageError> {
         self.delete_long(keys::layout())?;
         self.put(keys::layout(), &layout)?;
         self.layout = layout;

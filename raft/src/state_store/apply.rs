@@ -18,7 +18,7 @@ use crate::machine::{StateRows, spawn_thread};
 use crate::promises::{File, Promises};
 use crate::row_cache::{Cached, RowCache};
 use crate::rules::Rules;
-use crate::state_machine::{self, Layout, Reader as _, Requests, State, keys, load_rules, long_rows};
+use crate::state_machine::{self, ClusterLayout, Reader as _, Requests, State, keys, load_rules, long_rows};
 use crate::types::StoredMembership;
 use crate::wire::forms::LogIdForm;
 use crate::wire::{self, Kind};
@@ -94,8 +94,14 @@ impl Worker {
         let Derived { cache, rules: stored_rules, requests, checksum, .. } = &mut self.derived;
         let reader = Cached::new(&self.store, cache);
         let members = applied.membership.membership().nodes().map(|(id, _)| *id).collect();
-        let mut state =
-            State::new(&reader, members, applied.time_ms, stored_rules.clone(), Layout::load(&reader)?, requests);
+        let mut state = State::new(
+            &reader,
+            members,
+            applied.time_ms,
+            stored_rules.clone(),
+            ClusterLayout::load(&reader)?,
+            requests,
+        );
         let mut answers = Vec::new();
         let (mut named, mut files, mut are_same_members) = (Vec::new(), Vec::new(), true);
         for (entry, responder) in work {

@@ -23,7 +23,7 @@ use crate::process::Process;
 
 /// How often a fault that has to wait is tried again, and for how long.
 const RETRY_MS: u64 = 100;
-const PATIENCE_MS: u64 = 5000;
+const RETRY_TIMEOUT_MS: u64 = 5000;
 
 /// The members report to each other every second how far they have confirmed the log. After this long without faults,
 /// all of them can tell an older disk (invariant I11).
@@ -53,7 +53,7 @@ impl World {
         while self.now_ms() < self.plan.heal_at {
             let now_ms = self.now_ms();
             if now_ms.is_multiple_of(RETRY_MS) {
-                for fault in waiting.extract_if(.., |fault: &mut Fault| now_ms >= fault.at_ms + PATIENCE_MS) {
+                for fault in waiting.extract_if(.., |fault: &mut Fault| now_ms >= fault.at_ms + RETRY_TIMEOUT_MS) {
                     self.history.record(Event::LeftOut(fault));
                 }
                 waiting.retain(|fault| !self.begin(*fault, &mut ongoing));

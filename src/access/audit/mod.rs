@@ -24,7 +24,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bytesize::ByteSize;
 use parking_lot::Mutex;
 
-use crate::access::fairness::{Holder, Pool, Shortage, Tally};
+use crate::access::fairness::{Holder, Pool, PoolUsage, Shortage};
 use crate::process::config::AuditConfig;
 use crate::values::timestamp::{now, rfc3339};
 use pruning::{CURRENT, FILES, Pruner, files};
@@ -76,7 +76,7 @@ struct AuditState {
     node: String,
     waiting: Mutex<Lines>,
     /// The bytes that each client has added since the writer fell behind, and whether it has.
-    behind: Mutex<Tally>,
+    behind: Mutex<PoolUsage>,
     is_behind: AtomicBool,
     is_closed: AtomicBool,
     /// How many records were lost since the last one that is on disk.
@@ -199,7 +199,7 @@ impl Log {
     fn take(&self) -> Lines {
         let mut waiting = self.0.waiting.lock();
         if self.0.is_behind.swap(false, Ordering::Relaxed) {
-            *self.0.behind.lock() = Tally::default();
+            *self.0.behind.lock() = PoolUsage::default();
         }
         // About as much will arrive until the next time.
         let next = Lines { text: Vec::with_capacity(waiting.text.len()), number: 0 };

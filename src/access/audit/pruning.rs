@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 
-use crate::access::fairness::{Holder, Shortage, Tally};
+use crate::access::fairness::{Holder, PoolUsage, Shortage};
 use crate::process::config::AuditConfig;
 use crate::values::timestamp::rfc3339;
 
@@ -82,7 +82,7 @@ impl Pruner {
 
     /// If a client has more than a quarter of these files, removes its records from the oldest one, and returns it.
     fn remove_from_largest(&mut self, all: &[(SystemTime, PathBuf)], file_max: u64) -> io::Result<Option<Holder>> {
-        let (mut tally, mut total) = (Tally::default(), 0);
+        let (mut tally, mut total) = (PoolUsage::default(), 0);
         for (_, path) in all {
             if !self.written.contains_key(path) {
                 self.written.insert(path.clone(), larger_clients(path)?);

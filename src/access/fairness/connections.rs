@@ -17,7 +17,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpStream;
 
 use super::crowding::{self, Holding};
-use super::holder::{Holder, Tally};
+use super::holder::{Holder, PoolUsage};
 use super::shortage::{Pool, Shortage};
 use super::socket::WeakSocket;
 use crate::process::blocking::blocking;
@@ -51,7 +51,7 @@ struct ConnectionPool {
 #[derive(Default)]
 struct ConnectionTable {
     seats: HashMap<u64, Arc<SeatState>>,
-    tally: Tally,
+    tally: PoolUsage,
     next: u64,
 }
 

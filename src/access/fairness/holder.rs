@@ -32,12 +32,12 @@ impl Display for Holder {
 
 /// How much each holder has of a pool, in the unit of that pool.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct PoolUsage {
     held: HashMap<Holder, usize>,
     total: usize,
 }
 
-impl Tally {
+impl PoolUsage {
     /// Counts more for a holder.
     pub(crate) fn add(&mut self, holder: &Holder, amount: usize) {
         self.total += amount;

@@ -13,7 +13,7 @@ mod socket;
 pub(crate) mod turns;
 pub(crate) mod watchers;
 
-pub(crate) use holder::{Holder, Tally};
+pub(crate) use holder::{Holder, PoolUsage};
 pub(crate) use shortage::{Pool, Shortage};
 
 use crate::process::problems::Problem;
@@ -22,18 +22,18 @@ use turns::{Refused, Turn, Turns};
 use watchers::Watchers;
 
 tokio::task_local! {
-    static CURRENT: Claimant;
+    static CURRENT: PoolClient;
 }
 
 /// The pools of the client port. Uploads and the audit log keep their own. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Shares {
+pub(crate) struct Pools {
     pub(crate) connections: Connections,
     pub(crate) lists: Turns,
     pub(crate) watchers: Watchers,
 }
 
-impl Shares {
+impl Pools {
     /// Pools that suit the processors of this machine and the limit of open files.
     pub(crate) fn new() -> Self {
         let connections = Connections::new();
@@ -49,13 +49,13 @@ impl Shares {
 
 /// The client of a request, as the pools see it.
 #[derive(Clone)]
-pub(crate) struct Claimant {
+pub(crate) struct PoolClient {
     pub(crate) holder: Holder,
     /// Where its blocking work waits. `None` for pulls and pushes, which never wait for lists.
     pub(crate) turns: Option<Turns>,
 }
 
-impl Claimant {
+impl PoolClient {
     /// The client that this task works for; `None` outside of a request on the client port.
     pub(crate) fn current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
@@ -78,13 +78,13 @@ impl Claimant {
     }
 }
 
-/// [`Claimant::turn`] for the client that this task works for, if there is one.
+/// [`PoolClient::turn`] for the client that this task works for, if there is one.
 ///
 /// # Errors
 /// As there.
 pub(crate) async fn turn() -> Result<Option<Turn>, Refused> {
-    match Claimant::current() {
-        Some(claimant) => claimant.turn().await,
+    match PoolClient::current() {
+        Some(pool_client) => pool_client.turn().await,
         None => Ok(None),
     }
 }

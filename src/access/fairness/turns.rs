@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::holder::{Holder, Tally};
+use super::holder::{Holder, PoolUsage};
 use super::shortage::{Pool, Shortage};
 
 /// Further turns for clients that have none, so that slow requests of others do not hold them up.
@@ -19,7 +19,7 @@ const RESERVE: usize = 8;
 const WAITING_MAX: usize = 20_000;
 
 /// How long a request waits, and from which delay on its client is reported.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 const NOTICEABLE: Duration = Duration::from_secs(2);
 
 /// A request got no turn.
@@ -39,7 +39,7 @@ struct TurnPool {
 
 #[derive(Default)]
 struct Queues {
-    running: Tally,
+    running: PoolUsage,
     /// The requests of each client that has some. A client goes to the back when it gets a turn.
     waiting: VecDeque<(Holder, VecDeque<oneshot::Sender<Turn>>)>,
     count: usize,
@@ -77,7 +77,7 @@ impl Turns {
             queues.join(holder)
         };
         let began = Instant::now();
-        let turn = tokio::time::timeout(PATIENCE, given).await.ok().and_then(Result::ok);
+        let turn = tokio::time::timeout(WAIT_TIMEOUT, given).await.ok().and_then(Result::ok);
         if turn.is_none() || began.elapsed() >= NOTICEABLE {
             self.0.queues.lock().longest().iter().for_each(|(holder, _)| self.0.shortage.note(holder));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use flotilla_raft::{ReportedImage, WholeState as _};
 use flotilla_storage::StorageError;
 
-use super::Running;
+use super::RunningWorkloads;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::kubernetes::survey::Survey;
 use crate::registry::image::Platform;
@@ -24,7 +24,7 @@ impl Surveyed {
     }
 }
 
-impl Running {
+impl RunningWorkloads {
     /// All clusters, or `only` the reporting one with this name.
     ///
     /// # Errors

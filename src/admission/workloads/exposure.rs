@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 
 use super::clusters::Surveyed;
 use super::summary::used_by;
-use super::{LISTED_MAX, REPORT_WITHIN, Running, unknown, within};
+use super::{LISTED_MAX, REPORT_WITHIN, RunningWorkloads, unknown, within};
 use crate::documents::access::Permission;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
@@ -20,7 +20,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::kubernetes::Age;
 use crate::kubernetes::survey::{Survey, Usage};
 use crate::registry::view::View;
-use crate::trust::inspection::{Inspection, Inspector, Patience, ReportMatch};
+use crate::trust::inspection::{Inspection, Inspector, ReadTimeouts, ReportMatch};
 use crate::trust::scans::Question;
 use crate::values::timestamp::rfc3339;
 
@@ -105,7 +105,7 @@ impl ImageUsers {
     }
 }
 
-impl Running {
+impl RunningWorkloads {
     /// What uses the manifests of a repository, if the client may audit. In other clusters, only names that end like its own count,
     /// because all reports together are too large to look up for each page.
     pub(crate) async fn users(&self, view: &View, repository: &RepositoryName, is_urgent: bool) -> ImageUsers {
@@ -159,7 +159,7 @@ impl Running {
     /// Asks the reports of all images that run, or `only` of those in one cluster.
     ///
     /// # Errors
-    /// Those of [`Running::survey`].
+    /// Those of [`RunningWorkloads::survey`].
     pub(crate) async fn exposure(
         &self,
         inspector: &Inspector,
@@ -202,8 +202,8 @@ impl Running {
             let (some, question, machines) =
                 (Vec::from_iter(images.by_ref().take(ONE_TURN)), question.clone(), machines.clone());
             let left = deadline.saturating_duration_since(Instant::now());
-            let patience = Patience { all: left, older: left.saturating_sub(SEARCH_WITHIN / 2) };
-            let answers = inspector.examine(view, patience, move |examiner| {
+            let timeouts = ReadTimeouts { all: left, older: left.saturating_sub(SEARCH_WITHIN / 2) };
+            let answers = inspector.examine(view, timeouts, move |examiner| {
                 let answer = |(repository, image): (Option<RepositoryName>, ExposedImage)| {
                     (image.digest.map(|it| examiner.answer(repository.as_ref(), it, &question, &machines)), image)
                 };

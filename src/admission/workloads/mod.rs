@@ -54,7 +54,7 @@ type Counts = ([usize; 2], u64);
 
 /// Answers questions about what runs. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Running {
+pub(crate) struct RunningWorkloads {
     config: Arc<Config>,
     consensus: Consensus,
     blobs: Blobs,
@@ -70,7 +70,7 @@ pub(crate) struct Running {
     problems: Arc<Mutex<Vec<Problem>>>,
 }
 
-impl Running {
+impl RunningWorkloads {
     pub(crate) fn new(
         blobs: Blobs,
         oci: Arc<Oci>,
@@ -174,7 +174,7 @@ impl Running {
     /// besides those that the chart has set up.
     ///
     /// # Errors
-    /// Those of [`Running::survey`], or no decision is possible.
+    /// Those of [`RunningWorkloads::survey`], or no decision is possible.
     pub(crate) async fn images(&self, mirrored: &[String], only: Option<&str>) -> Result<RunningImages, HttpError> {
         let mut report = RunningImages { revision: self.consensus.applied_index(), ..RunningImages::default() };
         let (mut left_out, mut has_webhooks) = (Vec::new(), false);
@@ -261,7 +261,7 @@ impl Running {
     /// The images that are admitted now, but would not be if these documents were applied and deleted.
     ///
     /// # Errors
-    /// As [`Running::images`].
+    /// As [`RunningWorkloads::images`].
     pub(crate) async fn stopped_by(
         &self,
         applied: Vec<Document>,

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 
-use super::Running;
+use super::RunningWorkloads;
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::http::error::{HttpError, blocking_http};
 use crate::kubernetes::survey::Usage;
-use crate::registry::image::{Descent, Gap, ImageGraph, Manifest, Platform};
+use crate::registry::image::{Descent, ImageGraph, Manifest, OmittedPart, Platform};
 use crate::registry::oci::manifests;
 
 /// What this registry has of an image.
@@ -57,7 +57,7 @@ impl Lack {
     }
 }
 
-impl Running {
+impl RunningWorkloads {
     pub(super) async fn supply(
         &self,
         text: &str,
@@ -114,7 +114,7 @@ impl Running {
         // Each row is read quickly, but a report reads those of all layers of all images, and would not yield in between.
         let parts = blocking_http(move || ImageGraph::new(&registry, &repository).parts(needed)).await?;
         if let Some(gap) = parts.gaps.first() {
-            return Ok(Some(if matches!(gap, Gap::Manifest(_)) { Lack::Manifest } else { Lack::Layer }));
+            return Ok(Some(if matches!(gap, OmittedPart::Manifest(_)) { Lack::Manifest } else { Lack::Layer }));
         }
         for part in &parts.held {
             if !self.blobs.is_available(part).await? {

@@ -29,10 +29,10 @@ pub(super) enum KubernetesState {
 
 impl KubernetesState {
     pub(super) async fn of(node: &Node) -> Self {
-        if !node.running.is_connected() {
+        if !node.workloads.is_connected() {
             return Self::Unknown;
         }
-        node.running.survey().await.map_or_else(|error| Self::Failed(error.message()), Self::Listed)
+        node.workloads.survey().await.map_or_else(|error| Self::Failed(error.message()), Self::Listed)
     }
 
     fn images(&self) -> impl Iterator<Item = (&String, &Usage)> {
@@ -92,8 +92,8 @@ impl BlockPlan {
         target: &BlockTarget,
         rules: &ImageRules,
     ) -> Result<(), HttpError> {
-        for reporter in node.upkeep.reporters().all().await? {
-            let survey = node.running.report_of(&reporter, |_| true).await?;
+        for reporter in node.maintenance.reporters().all().await? {
+            let survey = node.workloads.report_of(&reporter, |_| true).await?;
             let users = survey.images.iter().filter(|(text, usage)| self.concerns(text, usage, target, rules));
             let places = BTreeSet::from_iter(users.flat_map(|(_, usage)| used_by(usage, None)));
             self.used_by.extend(places.into_iter().take(PODS_MAX));

@@ -49,7 +49,7 @@ impl CopyChanges {
         if node.consensus.level() < level::SITES || !has_accounts {
             return Ok(Self::default());
         }
-        let follows = node.follows.clone();
+        let follows = node.second_sites.clone();
         let mut copies = blocking_http(move || follows.copies()).await?;
         copies.retain(|name, _| is_account_document(name));
         let mut changes = BTreeMap::new();

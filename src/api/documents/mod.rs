@@ -383,12 +383,12 @@ async fn roll_document_back(
 
 async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse {
     for change in changes.iter_mut().filter(|change| change.document.kind() == DocumentKind::Follow) {
-        change.warnings.extend(node.follows.await_effect(&change.document).await);
+        change.warnings.extend(node.second_sites.await_effect(&change.document).await);
     }
     if changes.iter().any(|change| change.document.kind() == DocumentKind::Settings) {
-        node.follows.await_caches().await;
+        node.second_sites.await_caches().await;
     }
-    let follows = node.follows.clone();
+    let follows = node.second_sites.clone();
     let copies = blocking_http(move || follows.copies()).await.unwrap_or_default();
     for change in &mut changes {
         let is_made = !matches!(change.result, DocumentResult::Unchanged | DocumentResult::Skipped);
@@ -408,7 +408,7 @@ async fn changed(node: &Node, mut changes: Vec<ChangedDocument>) -> HttpResponse
         // A block that was skipped, or only planned, has no revision of its own.
         let made = last_block.min(node.consensus.registry().kind_revision(DocumentKind::Block).unwrap_or(last_block));
         response.unconfirmed_followers =
-            node.upkeep.followers().await_blocks(made, FOLLOWERS_WITHIN).await.unwrap_or_default();
+            node.maintenance.followers().await_blocks(made, FOLLOWERS_WITHIN).await.unwrap_or_default();
     }
     at_revision(revision, Freshness::Current, &response)
 }

@@ -69,7 +69,7 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
     let SyncTerms { source, since, is_dry_run, postpones } = terms;
     node.consensus.read_barrier().await?;
     let (registry, applied) = (node.consensus.registry().clone(), node.consensus.applied_index());
-    let follows = node.follows.clone();
+    let follows = node.second_sites.clone();
     let in_force = node.documents.clone();
     let level = node.consensus.level();
     let plan = move || {

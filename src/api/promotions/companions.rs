@@ -13,7 +13,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
 use crate::registry::image::{Companion, Merged, merged};
 use crate::registry::oci::content;
-use crate::registry::oci::manifests::{self, Origin};
+use crate::registry::oci::manifests::{self, ManifestOrigin};
 use crate::registry::view::{Handout, Item, Purpose, Repository};
 
 /// The changes for all images of a promotion.
@@ -96,7 +96,8 @@ async fn merge(node: &Node, target: &Repository, own: Digest, theirs: Digest) ->
                 add_config(node, target.name(), config.into()).await?;
             }
             let (digest, bytes) = (Digest::of(Algorithm::Sha256, &manifest), Bytes::from(manifest));
-            manifests::store(&node.oci, target.name(), None, digest, Some(media_type), bytes, Origin::Registry).await?;
+            manifests::store(&node.oci, target.name(), None, digest, Some(media_type), bytes, ManifestOrigin::Registry)
+                .await?;
             Some(digest)
         }
     })

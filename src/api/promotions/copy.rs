@@ -11,7 +11,7 @@ use super::plan::{PromotionPlan, PromotionRoute};
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::registry::oci::content;
-use crate::registry::oci::manifests::{self, Origin};
+use crate::registry::oci::manifests::{self, ManifestOrigin};
 
 /// How many blobs are added at a time.
 const AT_ONCE: usize = 8;
@@ -32,7 +32,8 @@ pub(super) async fn copy(node: &Node, plan: &PromotionPlan) -> Result<(), HttpEr
             let bytes = content::read(&node.oci, &plan.grant(*digest)?).await?;
             node.blobs.make_room(target.name(), digest, record.size).await?;
             let media_type = Some(record.media_type.clone());
-            manifests::store(&node.oci, target.name(), None, *digest, media_type, bytes, Origin::Registry).await?;
+            manifests::store(&node.oci, target.name(), None, *digest, media_type, bytes, ManifestOrigin::Registry)
+                .await?;
         }
     }
     Ok(())

@@ -15,7 +15,7 @@ use crate::documents::access::Permission;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::header;
 use crate::node::Node;
-use crate::registry::image::{Gap, ImageGraph, Manifest, Pointer, may_configure_container};
+use crate::registry::image::{ImageGraph, Manifest, OmittedPart, Pointer, may_configure_container};
 use crate::registry::oci::content;
 use crate::registry::oci::extract::Reference;
 use crate::registry::view::{Grant, Handout, Item, Purpose, Repository, View};
@@ -47,7 +47,7 @@ impl PromotionRoute {
             return Err(refused(format_args!("{path}: an image can only be promoted within this registry; {advice}")));
         }
         node.fetcher.check_push(target.repository.name())?;
-        node.follows.check_change(target.repository.name())?;
+        node.second_sites.check_change(target.repository.name())?;
         let tag = target.name.tag.clone().or(source.name.tag.clone()).or(source.tag());
         match tag.filter(|tag| target.name.digest.is_none() && tag.companion_of().is_none()) {
             Some(tag) => Ok(Self { source, target: target.repository, tag, view }),
@@ -157,7 +157,7 @@ impl PromotionPlan {
             return Ok(Some(format!("the manifest {entry} is not stored here")));
         }
         let parts = blocking_http(move || source.images().parts([digest])).await?;
-        if let Some(Gap::Blob(gap) | Gap::Manifest(gap)) = parts.gaps.first() {
+        if let Some(OmittedPart::Blob(gap) | OmittedPart::Manifest(gap)) = parts.gaps.first() {
             return Ok(Some(format!("{gap} is not stored here")));
         }
         for part in parts.held {

@@ -120,8 +120,8 @@ impl RemoteError {
     }
 
     /// Whether waiting for this long would be in vain. Docker Hub names no time, and counts pulls over hours.
-    pub(crate) fn outlasts(&self, patience: Duration) -> bool {
-        self.retry_after().map_or(self.is_exhausted, |pause| pause > patience)
+    pub(crate) fn outlasts(&self, max_wait: Duration) -> bool {
+        self.retry_after().map_or(self.is_exhausted, |pause| pause > max_wait)
     }
 }
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use crate::cli::output::complain;
 
 /// How long to repeat work that fails temporarily.
-pub(in crate::cli) const PATIENCE: Duration = Duration::from_secs(60);
+pub(in crate::cli) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause before work is repeated.
 pub(in crate::cli) const PAUSE: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ pub(in crate::cli) async fn succeeded(answer: Response) -> Result<Response, Fail
 ///
 /// # Errors
 /// The last failure; with the context [`GaveUp`] if it was temporary.
-pub(in crate::cli) async fn patiently<T>(mut work: impl AsyncFnMut() -> Result<T, Failure>) -> anyhow::Result<T> {
+pub(in crate::cli) async fn with_retries<T>(mut work: impl AsyncFnMut() -> Result<T, Failure>) -> anyhow::Result<T> {
     let (mut failing_since, mut last) = (None, String::new());
     loop {
         let result = work().await;
@@ -99,7 +99,7 @@ pub(in crate::cli) async fn patiently<T>(mut work: impl AsyncFnMut() -> Result<T
             Ok(done) => return Ok(done),
             Err(Failure::Final(error)) => return Err(error),
             Err(Failure::Temporary(error)) if error.is::<UnusableSecret>() => return Err(error),
-            Err(Failure::Temporary(error)) if since.elapsed() > PATIENCE => {
+            Err(Failure::Temporary(error)) if since.elapsed() > RETRY_TIMEOUT => {
                 return Err(error.context(GaveUp::AfterAMinute));
             }
             Err(Failure::Temporary(error)) => {
@@ -167,7 +167,7 @@ mod tests {
     #[tokio::test]
     async fn a_secret_that_cannot_be_used_is_not_tried_again() {
         let mut attempts = 0;
-        let result: anyhow::Result<()> = patiently(async || {
+        let result: anyhow::Result<()> = with_retries(async || {
             attempts += 1;
             Err(Failure::Temporary(anyhow::Error::new(UnusableSecret::PlainHttp).context("cannot ask the node")))
         })

@@ -28,7 +28,7 @@ pub(super) async fn fetch(node: &Node) -> anyhow::Result<Vec<EndedAccount>> {
     let mut all = Vec::<EndedAccount>::new();
     loop {
         let after = all.last().map(|last| last.account.clone()).unwrap_or_default();
-        let fill = |request: RequestBuilder| request.query(&[("after", &after)]).timeout(api::PATIENCE);
+        let fill = |request: RequestBuilder| request.query(&[("after", &after)]).timeout(api::RETRY_TIMEOUT);
         let response = node.open(Method::GET, PATH, fill).await?;
         // Earlier releases only have the document `revocations`.
         if all.is_empty() && is_unknown(response.status()) {
@@ -116,7 +116,7 @@ pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revisio
 pub(super) async fn restore(node: &Node, accounts: Vec<EndedAccount>) -> anyhow::Result<()> {
     for accounts in in_parts(accounts, |account| account.fingerprints.len()) {
         let part = EndedAccounts { accounts };
-        let response = node.open(Method::PUT, PATH, |request| request.json(&part).timeout(api::PATIENCE)).await?;
+        let response = node.open(Method::PUT, PATH, |request| request.json(&part).timeout(api::RETRY_TIMEOUT)).await?;
         if is_unknown(response.status()) || response.status() == StatusCode::CONFLICT {
             complain(
                 "warning: this registry cannot store which passwords and tokens have ended: complete its upgrade, and \

@@ -281,7 +281,7 @@ impl Export {
 
     async fn blocked_tags(&self) -> anyhow::Result<BlockedTags> {
         let answer =
-            self.node.open(Method::GET, "/api/v1/blocks/tags", |request| request.timeout(api::PATIENCE)).await?;
+            self.node.open(Method::GET, "/api/v1/blocks/tags", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
         // Releases before 0.14 do not know them.
         if answer.status() == StatusCode::NOT_FOUND {
             return Ok(BlockedTags::default());

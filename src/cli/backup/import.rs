@@ -449,7 +449,7 @@ impl Import {
             Err(_) => restore.added_to(&path),
         };
         let fill = |request: RequestBuilder| request.header(CONTENT_TYPE, media_type).body(manifest.clone());
-        let put = api::patiently(async || self.request(Method::PUT, &path, fill).await).await;
+        let put = api::with_retries(async || self.request(Method::PUT, &path, fill).await).await;
         let advice = if restore.is_partial {
             ", which was only partly stored (that needs an administrator; during an upgrade to 0.13, run the import again once the settings are applied)"
         } else {
@@ -482,7 +482,7 @@ impl Import {
         digest: &Digest,
     ) -> anyhow::Result<PushedBlob> {
         let start = source.path(format!("/v2/{repository}/blobs/uploads/?mount={digest}"), Restore::default());
-        api::patiently(async || {
+        api::with_retries(async || {
             let started = self.request(Method::POST, &start, |request| request).await?;
             if started.status() == StatusCode::CREATED {
                 return Ok(PushedBlob::Present);

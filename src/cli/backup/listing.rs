@@ -24,7 +24,7 @@ pub(super) async fn list_images(
     let mut next = Some(format!("/api/v1/images?repository={repository}{revision}{what}"));
     let mut missing_since = None;
     while let Some(path) = next {
-        let (page, after) = api::patiently(async || {
+        let (page, after) = api::with_retries(async || {
             let found = node.page::<Images>(&path).await?;
             let is_complete = found.0.manifests.iter().all(|manifest| manifest.content.is_some());
             if is_complete || missing_since.get_or_insert_with(Instant::now).elapsed() > AWAY_MAX {

@@ -22,7 +22,7 @@ use super::missing::Missing;
 use crate::cache::client::{
     Fault, Observed, Paged, RemoteClient, RemoteError, RemoteManifest, RemoteReferrer, RemoteRepository,
 };
-use crate::cli::api::{self, Failure, GaveUp, NoAnswer, PATIENCE};
+use crate::cli::api::{self, Failure, GaveUp, NoAnswer, RETRY_TIMEOUT};
 use crate::documents::upstreams::Upstream;
 use crate::registry::image::is_index;
 use crate::registry::oci::extract::Reference;
@@ -167,7 +167,7 @@ impl OtherRegistry {
 
     /// The manifest that a tag or a digest names.
     async fn resolve(&self, repository: &RepositoryName, reference: Reference) -> anyhow::Result<Descriptor> {
-        let found = self.patiently(async || self.remote(repository).resolve(&reference).await).await;
+        let found = self.with_retries(async || self.remote(repository).resolve(&reference).await).await;
         let RemoteManifest { digest, media_type, body } = self.judged(Some(repository), found).await?;
         self.manifests.lock().extend(body.map(|body| (digest, body)));
         Ok(Descriptor { media_type: media_type.unwrap_or_default(), digest, size: 0, annotations: BTreeMap::new() })
@@ -215,7 +215,8 @@ impl OtherRegistry {
         if let Some(known) = self.manifests.lock().get(digest) {
             return Ok(known.clone());
         }
-        let found = self.patiently(async || self.remote(repository).manifest(&Reference::Digest(*digest)).await).await;
+        let found =
+            self.with_retries(async || self.remote(repository).manifest(&Reference::Digest(*digest)).await).await;
         let RemoteManifest { media_type, body, .. } = self.judged(Some(repository), found).await?;
         if media_type.as_deref().is_some_and(is_index) {
             self.manifests.lock().insert(*digest, body.clone());
@@ -232,7 +233,7 @@ impl OtherRegistry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> anyhow::Result<Option<BoxStream<'static, std::io::Result<Bytes>>>> {
-        let found = self.patiently(async || self.remote(repository).blob(digest, 0).await).await;
+        let found = self.with_retries(async || self.remote(repository).blob(digest, 0).await).await;
         Ok(optional(self.judged(Some(repository), found).await)?.map(|blob| blob.stream()))
     }
 
@@ -279,7 +280,7 @@ impl OtherRegistry {
         let mut list = Paged::up_to(limit);
         loop {
             let before = list.items.len();
-            let is_complete = self.patiently(async || match read(&mut list).await {
+            let is_complete = self.with_retries(async || match read(&mut list).await {
                 Err(error) if error.is_temporary() && list.items.len() > before => Ok(false),
                 listed => listed.map(|()| true),
             });
@@ -291,9 +292,9 @@ impl OtherRegistry {
     }
 
     /// Repeats a request while the registry is busy or does not answer.
-    async fn patiently<T>(&self, mut request: impl AsyncFnMut() -> Result<T, RemoteError>) -> anyhow::Result<T> {
+    async fn with_retries<T>(&self, mut request: impl AsyncFnMut() -> Result<T, RemoteError>) -> anyhow::Result<T> {
         let mut failing_since = None;
-        api::patiently(async || {
+        api::with_retries(async || {
             self.missing.check_end().map_err(Failure::Final)?;
             let result = request().await;
             match &result {
@@ -314,7 +315,7 @@ impl OtherRegistry {
             if is_damaged || !error.is_temporary() {
                 return Err(Failure::Final(error.into()));
             }
-            if error.outlasts(PATIENCE) {
+            if error.outlasts(RETRY_TIMEOUT) {
                 return Err(Failure::Final(anyhow!(error).context(GaveUp::AtOnce)));
             }
             let growing = error.is_limit().then(|| since.elapsed().min(LIMITED_PAUSE));

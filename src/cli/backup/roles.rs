@@ -15,7 +15,7 @@ const PATH: &str = "/api/v1/follow-roles";
 /// # Errors
 /// The registry does not answer, or refuses the login.
 pub(super) async fn fetch(node: &Node) -> anyhow::Result<SiteRoles> {
-    let response = node.open(Method::GET, PATH, |request| request.timeout(api::PATIENCE)).await?;
+    let response = node.open(Method::GET, PATH, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
     if response.status() == StatusCode::NOT_FOUND {
         return Ok(SiteRoles::default());
     }
@@ -29,7 +29,7 @@ pub(super) async fn fetch(node: &Node) -> anyhow::Result<SiteRoles> {
 pub(super) async fn restore(node: &Node, entry: &Descriptor) -> anyhow::Result<()> {
     let Some(text) = entry.annotations.get(ROLES) else { return Ok(()) };
     let roles: SiteRoles = serde_json::from_str(text).context("the archive is damaged")?;
-    let response = node.open(Method::PUT, PATH, |request| request.json(&roles).timeout(api::PATIENCE)).await?;
+    let response = node.open(Method::PUT, PATH, |request| request.json(&roles).timeout(api::RETRY_TIMEOUT)).await?;
     let is_conflict = [StatusCode::NOT_FOUND, StatusCode::CONFLICT].contains(&response.status());
     match api::accepted(response).await {
         // The accounts matter more, and a new document never deletes anything.

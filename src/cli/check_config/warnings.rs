@@ -12,7 +12,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use crate::http::certificate::{CertificateSource, PortCertificate};
 use crate::node::health::of_node::certificate_name;
 use crate::peers::secret::ClusterSecret;
-use crate::process::config::{Auth, Config, LEFT_OUT, Loaded, Origin};
+use crate::process::config::{Auth, Config, LEFT_OUT, Loaded, ValueOrigin};
 use crate::values::pem;
 
 /// With fewer open files, a node accepts less than a thousand connections.
@@ -137,7 +137,7 @@ fn without_effect(loaded: &Loaded) -> impl Iterator<Item = Warning> {
     let keys = idle.into_iter().filter(|(_, applies, _)| *applies);
     let keys =
         keys.flat_map(|(keys, _, reason)| keys.iter().map(move |key| (*key, format!("has no effect: {reason}"))));
-    keys.filter(|(key, _)| loaded.origin(key) != Origin::Default)
+    keys.filter(|(key, _)| loaded.origin(key) != ValueOrigin::Default)
 }
 
 fn free_space(config: &Config) -> Option<Warning> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use registry_client::Outcome;
 
 use super::failover::Trouble;
-use super::report::{Gap, Latency, MAX_EXAMPLES, Operations, TroubleSeen, millis};
+use super::report::{Latency, LongestGap, MAX_EXAMPLES, Operations, TroubleSeen, millis};
 
 /// The kinds of operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +166,7 @@ impl Figures {
     }
 
     /// The longest times without a successful push, and without a successful pull.
-    pub(super) fn gaps(&self) -> (Gap, Gap) {
+    pub(super) fn gaps(&self) -> (LongestGap, LongestGap) {
         (self.push_gap.longest.clone(), self.pull_gap.longest.clone())
     }
 
@@ -248,7 +248,7 @@ fn attributed(begun: Phase, ended: Phase) -> Option<usize> {
 #[derive(Debug, Default)]
 struct GapWatch {
     last: Duration,
-    longest: Gap,
+    longest: LongestGap,
     is_closed: bool,
 }
 
@@ -260,7 +260,7 @@ impl GapWatch {
     fn success(&mut self, now: Duration) {
         let length_ms = millis(now.saturating_sub(self.last));
         if !self.is_closed && length_ms > self.longest.longest_ms {
-            self.longest = Gap { longest_ms: length_ms, began_at_ms: millis(self.last) };
+            self.longest = LongestGap { longest_ms: length_ms, began_at_ms: millis(self.last) };
         }
         self.last = now;
     }
@@ -293,14 +293,14 @@ mod tests {
         pushed(&mut figures, &[50]);
         figures.enter(Phase::Before, at(100));
         pushed(&mut figures, &[400, 500, 600]);
-        assert_eq!(figures.gaps().0, Gap { longest_ms: 300.0, began_at_ms: 100.0 });
+        assert_eq!(figures.gaps().0, LongestGap { longest_ms: 300.0, began_at_ms: 100.0 });
         figures.enter(Phase::During, at(700));
         pushed(&mut figures, &[2_600]);
-        assert_eq!(figures.gaps().0, Gap { longest_ms: 2_000.0, began_at_ms: 600.0 });
+        assert_eq!(figures.gaps().0, LongestGap { longest_ms: 2_000.0, began_at_ms: 600.0 });
         figures.close(at(9_000));
         figures.close(at(99_000));
-        assert_eq!(figures.gaps().0, Gap { longest_ms: 6_400.0, began_at_ms: 2_600.0 });
-        assert_eq!(figures.gaps().1, Gap { longest_ms: 8_900.0, began_at_ms: 100.0 }, "nothing was pulled");
+        assert_eq!(figures.gaps().0, LongestGap { longest_ms: 6_400.0, began_at_ms: 2_600.0 });
+        assert_eq!(figures.gaps().1, LongestGap { longest_ms: 8_900.0, began_at_ms: 100.0 }, "nothing was pulled");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::report::{MAX_EXAMPLES, ReadBack};
 
 const AT_ONCE: usize = 16;
 /// A push that cannot be read within this time is lost.
-const PATIENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 /// The time limit for deleting all images.
 const DELETE_WITHIN: Duration = Duration::from_secs(60);
@@ -22,14 +22,14 @@ const DELETE_WITHIN: Duration = Duration::from_secs(60);
 pub(super) async fn read_back(rehearsal: &Rehearsal) -> ReadBack {
     let pushes = rehearsal.ledger.lock().acknowledged();
     let nodes = rehearsal.registry.nodes();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + READ_TIMEOUT;
     let readers: Vec<FailoverClient> = (0..nodes.len()).map(|node| rehearsal.registry.only(node)).collect();
     let all = pushes.iter().enumerate().flat_map(|(number, pushed)| {
         readers.iter().zip(nodes).map(move |(reader, node)| (number, pushed, reader, &node.name))
     });
     let missing = stream::iter(all)
         .map(|(number, pushed, reader, node)| async move {
-            let trouble = patiently(reader, pushed, deadline).await.err()?;
+            let trouble = with_retries(reader, pushed, deadline).await.err()?;
             let place = &pushed.place;
             Some((number, format!("{}:{} from {node}: {}", place.repository, place.tag, trouble.reason)))
         })
@@ -45,7 +45,7 @@ pub(super) async fn read_back(rehearsal: &Rehearsal) -> ReadBack {
     }
 }
 
-async fn patiently(reader: &FailoverClient, pushed: &Pushed, deadline: Instant) -> Result<(), Trouble> {
+async fn with_retries(reader: &FailoverClient, pushed: &Pushed, deadline: Instant) -> Result<(), Trouble> {
     loop {
         match read(reader, pushed).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,

@@ -29,8 +29,8 @@ pub(super) struct Report {
     pub(super) operations: Vec<Operations>,
     /// The first operations that did not succeed.
     pub(super) troubles: Vec<TroubleSeen>,
-    pub(super) without_push: Gap,
-    pub(super) without_pull: Gap,
+    pub(super) without_push: LongestGap,
+    pub(super) without_pull: LongestGap,
     pub(super) read_back: ReadBack,
     pub(super) tag_reads: TagReads,
     /// Only with `--through-url`.
@@ -112,7 +112,7 @@ pub(super) struct TroubleSeen {
 
 /// The longest time without a success.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(super) struct Gap {
+pub(super) struct LongestGap {
     pub(super) longest_ms: f64,
     pub(super) began_at_ms: f64,
 }

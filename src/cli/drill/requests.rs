@@ -1,7 +1,7 @@
 //! Counts the requests of a drill with `--through-url`, and finds out for how long they failed.
 //!
 //! A failure is dated by the start of its request. A request to a dead machine only ends when the client gives up, so
-//! its end would measure the client's patience and not the outage.
+//! its end would measure the client's timeout and not the outage.
 
 use std::time::{Duration, Instant};
 

@@ -164,7 +164,7 @@ impl Undo {
         let all = Vec::from_iter(digests.iter().flat_map(Digest::to_key));
         block.name = format!("undo-{:.12}", Digest::of(flotilla_storage::Algorithm::Sha256, &all).hex().to_string());
         let text = |current: Option<Block>| current.is_none().then(|| block.text());
-        match api::patiently(async || block::update(&self.node, &block.name, "", &text).await).await? {
+        match api::with_retries(async || block::update(&self.node, &block.name, "", &text).await).await? {
             Some(response) => tell_changes(&response.json().await?),
             None => Ok(()),
         }
@@ -195,7 +195,7 @@ async fn post(
     fill: impl Fn(RequestBuilder) -> RequestBuilder,
 ) -> anyhow::Result<(UndoReport, bool)> {
     let mut attempts = 0;
-    let report = api::patiently(async || {
+    let report = api::with_retries(async || {
         attempts += 1;
         let response = node.open(Method::POST, path, |request| fill(request.timeout(api::LONG_LIMIT))).await;
         let response = api::succeeded(response.map_err(Failure::Temporary)?).await?;

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::{Command, Cursor, DocumentName, Gap, Place, Stall, WholeState as _};
+use flotilla_raft::{Command, Cursor, DocumentKind, DocumentName, Place, RevisionGap, Stall, WholeState as _};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
@@ -127,7 +127,7 @@ impl Delivery {
             // While the receiver is down, the gap grows.
             let first = self.cursor.gap.filter(|gap| gap.last + 1 == first).map_or(first, |gap| gap.first);
             tracing::error!(hook = self.hook.name, first, last = floor, "a hook has fallen behind the history");
-            self.cursor.gap = Some(Gap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
+            self.cursor.gap = Some(RevisionGap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
             self.cursor.place = Place::after(floor);
             self.save_within(SAVED_WITHIN);
         }
@@ -142,7 +142,7 @@ impl Delivery {
         let Place { revision, number } = self.cursor.place;
         let first = revision + u64::from(number == u32::MAX);
         tracing::error!(hook = self.hook.name, first, last = floor, "a hook has missed changes of blocks");
-        self.cursor.gap = Some(Gap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
+        self.cursor.gap = Some(RevisionGap { first, last: floor, time_ms: self.hooks.consensus.now_ms() });
         self.save_within(SAVED_WITHIN);
     }
 

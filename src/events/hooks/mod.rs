@@ -46,12 +46,12 @@ pub(crate) struct Hooks {
 }
 
 /// What all notifications of a hook say about this registry.
-struct Origin {
+struct EventSource {
     cluster: Uuid,
     registry: String,
 }
 
-impl Origin {
+impl EventSource {
     /// Revisions begin anew after a restore, and Standard Webhooks allows no dot. A copy has the id of its original.
     fn id(&self, event: &HookEvent) -> String {
         let (cluster, Place { revision, number }) = match event.provenance {
@@ -145,14 +145,14 @@ impl Hooks {
         sent.map_err(|undelivered| anyhow::anyhow!(undelivered.reason))
     }
 
-    async fn origin(&self, hook: &Hook) -> anyhow::Result<Origin> {
+    async fn origin(&self, hook: &Hook) -> anyhow::Result<EventSource> {
         let (hooks, named) = (self.clone(), hook.registry.clone());
         let read = move || {
             let state = hooks.consensus.registry();
             let listed = || hooks.documents.settings(state).ok()?.registry_names.first().cloned();
             let own = || hooks.config.advertise_url.rsplit("://").next().unwrap_or_default().trim_end_matches('/');
             let registry = named.or_else(listed).unwrap_or_else(|| own().to_owned());
-            Ok(Origin { cluster: state.cluster_id()?.context("the cluster has no id")?, registry })
+            Ok(EventSource { cluster: state.cluster_id()?.context("the cluster has no id")?, registry })
         };
         blocking(read).await?
     }

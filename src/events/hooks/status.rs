@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_raft::{Cursor, Gap};
+use flotilla_raft::{Cursor, RevisionGap};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -59,7 +59,7 @@ pub(crate) struct HookGap {
 
 impl HookStatus {
     pub(super) fn new(name: &str, cursor: &Cursor, worker: Option<WorkerFailure>, now_ms: u64) -> Self {
-        let is_recent = |gap: &Gap| passed(gap.time_ms, now_ms) < GAP_REPORTED_FOR;
+        let is_recent = |gap: &RevisionGap| passed(gap.time_ms, now_ms) < GAP_REPORTED_FOR;
         // A worker that does not run cannot tell whether events are waiting.
         let failing_since_ms = worker.as_ref().map(|failure| failure.since_ms);
         let waiting_since_ms = cursor.waiting_since_ms.into_iter().chain(failing_since_ms).min();
@@ -72,7 +72,7 @@ impl HookStatus {
                 reason: stall.reason.clone(),
             }),
             error: worker.map(|failure| failure.reason),
-            gap: cursor.gap.filter(is_recent).map(|Gap { first, last, .. }| HookGap { first, last }),
+            gap: cursor.gap.filter(is_recent).map(|RevisionGap { first, last, .. }| HookGap { first, last }),
         }
     }
 
@@ -143,7 +143,7 @@ mod tests {
         let slow = Cursor { waiting_since_ms: Some(0), ..Cursor::at(Place::after(1)) };
         let stall = Stall { place: Place::after(2), since_ms: 0, reason: "no answer".into() };
         let failing = Cursor { stall: Some(stall), ..slow.clone() };
-        let behind = Cursor { gap: Some(Gap { first: 2, last: 3, time_ms: 0 }), ..Cursor::at(Place::after(3)) };
+        let behind = Cursor { gap: Some(RevisionGap { first: 2, last: 3, time_ms: 0 }), ..Cursor::at(Place::after(3)) };
         assert!(problems(&slow, 299).is_empty() && problems(&failing, 9).is_empty());
         assert_eq!([problems(&slow, 300), problems(&failing, 10)], [["hook_failing"]; 2]);
         assert_eq!(problems(&behind, 86_399), ["hook_gap"]);

@@ -17,19 +17,19 @@ use subscribers::{RepositoryFilter, Subscribers, Subscription};
 pub(crate) const BATCH_MAX: usize = 500;
 
 /// How long to wait for new log entries before checking again.
-const PATIENCE: Duration = Duration::from_secs(15);
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The pause after a storage error. Such an error also stops the node.
 const AFTER_ERROR: Duration = Duration::from_secs(1);
 
 /// The source of changes for watchers. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Feed {
+pub(crate) struct Watches {
     subscribers: Subscribers,
     stop: CancellationToken,
 }
 
-impl Feed {
+impl Watches {
     /// Follows the applied log. The streams of watchers end when `stop` is cancelled.
     pub(crate) fn start(consensus: Consensus, tasks: &Tasks, stop: CancellationToken) -> Self {
         let feed = Self { subscribers: Subscribers::default(), stop };
@@ -62,7 +62,7 @@ impl Feed {
         let mut applied = place.revision;
         task.succeeded();
         loop {
-            if !consensus.wait_applied(applied + 1, PATIENCE).await {
+            if !consensus.wait_applied(applied + 1, ENTRY_TIMEOUT).await {
                 continue;
             }
             applied = consensus.applied_index();

@@ -11,7 +11,7 @@ use flotilla_storage::{BlobStore, Digest, StorageError, data_dir, durable_file};
 
 use crate::peers::node_id;
 use crate::process::blocking::blocking;
-use crate::registry::image::{Gap, ImageGraph};
+use crate::registry::image::{ImageGraph, OmittedPart};
 
 const FILE: &str = "next-start";
 
@@ -266,7 +266,7 @@ fn lacks(
     let images = ImageGraph::new(registry, repository);
     let parts = images.parts(images.digests(image)?)?;
     // An index may name manifests that were deleted, but a tag may not.
-    if parts.gaps.contains(&Gap::Manifest(image)) {
+    if parts.gaps.contains(&OmittedPart::Manifest(image)) {
         return Ok(Some(image));
     }
     Ok(parts.held.into_iter().find(|part| missing.contains(part)))

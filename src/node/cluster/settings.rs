@@ -16,7 +16,7 @@ use crate::process::problems::{Problem, ProblemKind};
 use crate::values::timestamp::duration;
 
 /// How long a member may take to report its settings. It is asked again a second later.
-const PATIENCE: Duration = Duration::from_millis(500);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The values of one node, by the key of each setting. Other releases may compare other settings.
 pub(crate) type SharedSettings = BTreeMap<String, String>;
@@ -66,8 +66,11 @@ impl MemberSettings {
         if self.0.lock().get(&member.id).is_some_and(|(process, _)| *process == pong.process) {
             return;
         }
-        let reported =
-            if member.id == consensus.node_id() { Ok(shared(config)) } else { peers.settings(member, PATIENCE).await };
+        let reported = if member.id == consensus.node_id() {
+            Ok(shared(config))
+        } else {
+            peers.settings(member, REPORT_TIMEOUT).await
+        };
         let settings = match reported {
             Ok(settings) => settings,
             // Releases before 0.14.

@@ -30,7 +30,7 @@ use tasks::TaskStatus;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the status waits for another node.
-const PATIENCE: Duration = Duration::from_secs(2);
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A certificate or a token that expires within this time is a problem.
 const EXPIRES_SOON: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -113,7 +113,7 @@ async fn own_blobs(node: &Node) -> Option<Blobs> {
     if node.readiness.is_stopping() {
         return None;
     }
-    let confirmed = node.upkeep.confirmed_counts().await;
+    let confirmed = node.maintenance.confirmed_counts().await;
     Some(Blobs::new(confirmed.unwrap_or_else(|| node.blobs.counts()), confirmed.is_some()))
 }
 
@@ -129,7 +129,7 @@ async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, S
 }
 
 async fn ask(node: &Node, member: &Member, counts: bool) -> Health {
-    match node.peers.health(member, counts, PATIENCE).await {
+    match node.peers.health(member, counts, NODE_TIMEOUT).await {
         Ok(health) => health,
         // Releases before 0.12.1.
         Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Health::default(),

@@ -30,7 +30,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     found.extend(too_few_nodes(node));
     found.extend(of_storage(node));
     found.extend(of_speed(node));
-    found.extend(node.running.problems());
+    found.extend(node.workloads.problems());
     found
         .extend(node.certificates.clients.as_ref().and_then(|certificate| certificate_name(&node.config, certificate)));
     for (setting, certificate) in
@@ -39,7 +39,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
         found.extend(certificate.as_ref().and_then(|certificate| certificate_expiry(setting, certificate)));
     }
     found.extend(node.guard.access().refusals().problems());
-    found.extend(node.guard.shares().problems().chain(node.uploads.shortage().problems()));
+    found.extend(node.guard.pools().problems().chain(node.uploads.shortage().problems()));
     found.extend(node.audit.iter().flat_map(|audit| audit.shortage().problems()));
     let remedy = "Correct it, check with `flotilla check-config`, and restart the node";
     found.extend(
@@ -176,7 +176,7 @@ fn admission(node: &Node) -> Option<Problem> {
 }
 
 fn running_images(node: &Node) -> Option<Problem> {
-    let reason = node.upkeep.why_running_images_are_unprotected()?;
+    let reason = node.maintenance.why_running_images_are_unprotected()?;
     let message = format!("retention and eviction may delete images that run in Kubernetes, because {reason}");
     let remedy = "Upgrade the Helm chart, or give the node an account with the role in docs/running-images.md, which grants \
                   `list` in all namespaces";
@@ -237,7 +237,7 @@ fn upstream_credentials(node: &Node) -> Vec<Problem> {
 }
 
 fn damage(node: &Node) -> Option<Problem> {
-    let message = match node.upkeep.scrub_status().damaged {
+    let message = match node.maintenance.scrub_status().damaged {
         0 => return None,
         1 => "1 damaged blob file was set aside, to be replaced from another node".to_owned(),
         more => format!("{more} damaged blob files were set aside, to be replaced from other nodes"),

@@ -18,10 +18,10 @@ const EXCEPTIONS_MAX: usize = 10;
 pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = quotas(node)?;
     found.extend(node.hooks.problems()?);
-    found.extend(node.upkeep.reporters().problems()?);
-    found.extend(node.follows.problems()?);
+    found.extend(node.maintenance.reporters().problems()?);
+    found.extend(node.second_sites.problems()?);
     found.extend(node.declared.problems());
-    found.extend(node.upkeep.running_images_unknown()?);
+    found.extend(node.maintenance.running_images_unknown()?);
     found.extend(surplus::problem(&node.consensus));
     found.extend(ending_exceptions(node)?);
     found.extend(outdated_roots(node)?);

@@ -23,7 +23,7 @@ const DELETE: &str = "delete images: `flotilla repository list --sort size` show
 
 /// The problems of this node's disk. Blocks.
 pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
-    let (name, store, size) = (&node.config.name, node.blobs.disk(), node.upkeep.storage_size());
+    let (name, store, size) = (&node.config.name, node.blobs.disk(), node.maintenance.storage_size());
     let enlarge = if node.config.storage_limit.is_some() {
         "Raise `storage_limit`"
     } else {

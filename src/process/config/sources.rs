@@ -36,7 +36,7 @@ const BOOLEANS: [&str; 5] = [
 
 /// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum ValueOrigin {
     /// The value was not given.
     Default,
     /// A configuration file, and the line if it is known.
@@ -47,7 +47,7 @@ pub(crate) enum Origin {
     Flag(String),
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ValueOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => write!(f, "default"),
@@ -66,13 +66,13 @@ pub(crate) struct Refused {
     /// The setting, such as `raft.heartbeat`, or a problem of the whole file.
     pub(crate) key: String,
     /// The source of its value.
-    pub(crate) origin: Origin,
+    pub(crate) origin: ValueOrigin,
     /// What is wrong, and how to correct it.
     pub(crate) reason: String,
 }
 
 impl Refused {
-    pub(super) fn new(key: impl Into<String>, origin: Origin, reason: impl Into<String>) -> Self {
+    pub(super) fn new(key: impl Into<String>, origin: ValueOrigin, reason: impl Into<String>) -> Self {
         Self { key: key.into(), origin, reason: reason.into() }
     }
 }
@@ -157,7 +157,7 @@ pub(super) struct Given(BTreeMap<String, GivenValue>);
 #[derive(Debug)]
 struct GivenValue {
     value: String,
-    origin: Origin,
+    origin: ValueOrigin,
     flaw: Option<String>,
 }
 
@@ -166,8 +166,8 @@ impl Given {
         self.0.contains_key(key)
     }
 
-    pub(super) fn origin(&self, key: &str) -> Origin {
-        self.0.get(key).map_or(Origin::Default, |given| given.origin.clone())
+    pub(super) fn origin(&self, key: &str) -> ValueOrigin {
+        self.0.get(key).map_or(ValueOrigin::Default, |given| given.origin.clone())
     }
 
     pub(super) fn flaws(&self) -> Vec<Refused> {
@@ -177,15 +177,15 @@ impl Given {
             .collect()
     }
 
-    pub(super) fn origins(self) -> BTreeMap<String, Origin> {
+    pub(super) fn origins(self) -> BTreeMap<String, ValueOrigin> {
         self.0.into_iter().map(|(key, given)| (key, given.origin)).collect()
     }
 
-    pub(super) fn insert(&mut self, key: String, value: String, origin: Origin) {
+    pub(super) fn insert(&mut self, key: String, value: String, origin: ValueOrigin) {
         self.0.insert(key, GivenValue { value, origin, flaw: None });
     }
 
-    fn insert_checked(&mut self, key: String, value: String, origin: Origin) -> Result<(), Refused> {
+    fn insert_checked(&mut self, key: String, value: String, origin: ValueOrigin) -> Result<(), Refused> {
         // `check-config` prints all values, and errors repeat them.
         if pem::is_secret(&value) {
             return Err(Refused::new(key, origin, "expected the path of a file, but this is the content of one"));
@@ -216,7 +216,7 @@ pub(super) fn merge(
     }
     read_environment(environment, &mut given)?;
     for (key, value) in &flags.values {
-        let origin = Origin::Flag(flag_name(key));
+        let origin = ValueOrigin::Flag(flag_name(key));
         let value = text(key, value.clone(), &origin)?;
         given.insert_checked(key.clone(), value, origin)?;
     }
@@ -263,7 +263,7 @@ fn reason(error: &clap::Error) -> String {
     }
 }
 
-fn text(key: &str, value: OsString, origin: &Origin) -> Result<String, Refused> {
+fn text(key: &str, value: OsString, origin: &ValueOrigin) -> Result<String, Refused> {
     value.into_string().map_err(|_| Refused::new(key, origin.clone(), "is not UTF-8"))
 }
 
@@ -279,7 +279,7 @@ fn read_environment(
         if OTHER_VARIABLES.contains(&name) || is_service_link(name) {
             continue;
         }
-        let origin = Origin::Variable(name.to_owned());
+        let origin = ValueOrigin::Variable(name.to_owned());
         let Some(key) = keys.get(name) else {
             let reason = "unknown setting; see `flotilla serve --help`";
             return Err(Refused::new(name, origin, reason));
@@ -301,7 +301,7 @@ fn is_service_link(name: &str) -> bool {
 }
 
 fn read_file(path: &Path, given: &mut Given) -> Result<(), Refused> {
-    let at = |line| Origin::File(path.to_owned(), line);
+    let at = |line| ValueOrigin::File(path.to_owned(), line);
     let content = text::read(path)
         .map_err(|error| Refused::new("cannot read the file", at(None), error.root_cause().to_string()))?;
     let line = |offset: usize| content.as_bytes().iter().take(offset).filter(|byte| **byte == b'\n').count() + 1;
@@ -333,7 +333,7 @@ fn insert_from_file(
     known: &[String],
     key: String,
     value: &DeValue<'_>,
-    origin: Origin,
+    origin: ValueOrigin,
     given: &mut Given,
 ) -> Result<(), Refused> {
     if !known.contains(&key) {

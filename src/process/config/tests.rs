@@ -73,8 +73,8 @@ fn each_source_wins_over_the_one_before() {
     assert_eq!(loaded.origin("raft.keep").to_string(), "flag --raft-keep");
     assert_eq!(loaded.origin("body_timeout").to_string(), "environment variable FLOTILLA_BODY_TIMEOUT");
     assert!(loaded.origin("replicas").to_string().ends_with("f.toml, line 2"));
-    assert_eq!(loaded.origin("listen"), Origin::Default);
-    assert_eq!(loaded.origin("min_copies"), Origin::Default);
+    assert_eq!(loaded.origin("listen"), ValueOrigin::Default);
+    assert_eq!(loaded.origin("min_copies"), ValueOrigin::Default);
 }
 
 #[test]

@@ -25,6 +25,6 @@ pub(crate) use graph::ImageGraph;
 pub(crate) use manifest::{Descriptor, Manifest, is_index};
 pub(crate) use merge::{Merged, merged};
 pub(crate) use name::{ImageName, Pointer, ShortDigest};
-pub(crate) use parts::Gap;
+pub(crate) use parts::OmittedPart;
 pub(crate) use platform::Platform;
 pub(crate) use runnable::may_configure_container;

@@ -16,12 +16,12 @@ pub(crate) struct ImageParts {
     /// The manifests and blobs that the repository holds. Whether one is lost is for the nodes to say.
     pub(crate) held: Vec<Digest>,
     /// What they name, but the repository does not hold.
-    pub(crate) gaps: Vec<Gap>,
+    pub(crate) gaps: Vec<OmittedPart>,
 }
 
 /// A part that is missing on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Gap {
+pub(crate) enum OmittedPart {
     Manifest(Digest),
     Blob(Digest),
 }
@@ -35,7 +35,7 @@ impl ImageGraph<'_> {
         let mut parts = ImageParts::default();
         for digest in manifests {
             let Some(record) = self.record(&digest)? else {
-                parts.gaps.push(Gap::Manifest(digest));
+                parts.gaps.push(OmittedPart::Manifest(digest));
                 continue;
             };
             parts.held.push(digest);
@@ -43,7 +43,7 @@ impl ImageGraph<'_> {
                 if self.registry.link(self.repository, blob)?.is_some() {
                     parts.held.push(*blob);
                 } else if record.blobs.contains(blob) {
-                    parts.gaps.push(Gap::Blob(*blob));
+                    parts.gaps.push(OmittedPart::Blob(*blob));
                 }
             }
         }

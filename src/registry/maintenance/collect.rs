@@ -9,9 +9,9 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, MissedTickBehavior};
 use uuid::Uuid;
 
-use super::in_use::{COMMAND_PATIENCE, LEADER_PATIENCE};
+use super::in_use::{COMMAND_TIMEOUT, LEADER_TIMEOUT};
 use super::retention::NOTICE;
-use super::{CollectError, Upkeep};
+use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
 
 /// How often the leader checks whether something is due.
@@ -32,7 +32,7 @@ const ORPHANS_MAX: usize = 10_000;
 /// How many files are removed before checking for other work.
 const REMOVED_AT_ONCE: usize = 64;
 
-impl Upkeep {
+impl Maintenance {
     /// Collects everything that is due, and the unknown files of all reachable nodes. The result counts what was
     /// removed from the state; the nodes remove their files at the same time. Also returns the revision of the last
     /// entry.
@@ -50,7 +50,7 @@ impl Upkeep {
             })
         });
         let (here, elsewhere) = futures::join!(self.collect_orphans(), futures::future::join_all(asked));
-        let untagged = match self.collect_untagged(Duration::ZERO, COMMAND_PATIENCE).await {
+        let untagged = match self.collect_untagged(Duration::ZERO, COMMAND_TIMEOUT).await {
             // Everything else can still be collected.
             Err(
                 error @ (CollectError::Kubernetes(_)
@@ -104,8 +104,8 @@ impl Upkeep {
     /// There is no quorum, or this node's disk failed.
     pub(crate) async fn collect_orphans(&self) -> Result<u64, CollectError> {
         let _turn = self.own.walking.lock().await;
-        let upkeep = self.clone();
-        let orphans = blocking(move || upkeep.orphans()).await??;
+        let maintenance = self.clone();
+        let orphans = blocking(move || maintenance.orphans()).await??;
         let mut count = 0;
         for some in orphans.chunks(ONE_ENTRY) {
             count += self.propose_collection(some.to_vec()).await?.0.orphans;
@@ -188,8 +188,7 @@ impl Upkeep {
             }
             let round = async {
                 if self.may_collect() {
-                    let (tags, untagged) =
-                        (self.retain().await?, self.collect_untagged(NOTICE, LEADER_PATIENCE).await?);
+                    let (tags, untagged) = (self.retain().await?, self.collect_untagged(NOTICE, LEADER_TIMEOUT).await?);
                     if tags + untagged > 0 {
                         tracing::info!(tags, untagged, "deleted images that no rule keeps");
                     }
@@ -248,9 +247,9 @@ impl Upkeep {
         loop {
             let digests = self.consensus.promises().to_delete(REMOVED_AT_ONCE);
             if !digests.is_empty() {
-                let upkeep = self.clone();
+                let maintenance = self.clone();
                 task.begin(LONG_ROUND);
-                task.report(blocking(move || upkeep.remove(digests)).await.flatten());
+                task.report(blocking(move || maintenance.remove(digests)).await.flatten());
                 continue;
             }
             if matches!(applied.recv().await, Err(RecvError::Closed)) {

@@ -4,7 +4,7 @@ use flotilla_raft::{RepositoryName, Tag, WholeState as _};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
-use super::Upkeep;
+use super::Maintenance;
 use super::in_use::InUse;
 use crate::registry::image::ImageGraph;
 
@@ -21,7 +21,7 @@ pub(super) enum TagRole {
     Lookalike,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// The role of a tag that points at `digest`.
     pub(super) fn role_of(
         &self,

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::Upkeep;
+use super::Maintenance;
 use crate::blobs::Presence;
 use crate::process::blocking::blocking;
 
@@ -66,7 +66,7 @@ impl Questions {
     }
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Counts this node's blobs. Those that are committed after the call has begun may be left out, so that constant pushes
     /// do not keep the number of missing ones above zero. `None` if the node cannot tell in time.
     pub(crate) async fn confirmed_counts(&self) -> Option<BlobCounts> {
@@ -91,8 +91,8 @@ impl Upkeep {
             }
         };
         loop {
-            let upkeep = self.clone();
-            awaited = blocking(move || upkeep.still_missing(awaited)).await.flatten().ok()?;
+            let maintenance = self.clone();
+            awaited = blocking(move || maintenance.still_missing(awaited)).await.flatten().ok()?;
             let (missing, missing_bytes) = (awaited.len() as u64, awaited.values().sum());
             *counts = Some(BlobCounts { missing, missing_bytes, nowhere: 0, nowhere_bytes: 0, ..self.blobs.counts() });
             if awaited.is_empty() {

@@ -5,13 +5,13 @@ use flotilla_raft::{
 };
 use uuid::Uuid;
 
-use super::{CollectError, Upkeep};
+use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
 
 /// How many deleted repositories are read, and forgotten, at a time.
 const PAGE: usize = 200;
 
-impl Upkeep {
+impl Maintenance {
     /// Deletes a repository with everything in it. Unless this `erases` it, or an upgrade is under way, it can be restored.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use flotilla_raft::{Command, ProposeError, Registry, RepositoryName, Tag, WholeS
 use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
-use super::{CollectError, Upkeep};
+use super::{CollectError, Maintenance};
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 use crate::kubernetes::{Age, ForbiddenLists, MentionedImages, Workloads};
@@ -26,13 +26,13 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 const ASK_EVERY: Duration = Duration::from_secs(60);
 
 /// How long a command waits for the reports of other clusters.
-pub(super) const COMMAND_PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The same for the leader's own runs.
-pub(super) const LEADER_PATIENCE: Duration = Duration::from_secs(20 * 60);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// How long to wait for the reports of followers. One that is late does not pause retention.
-const FOLLOWERS_PATIENCE: Duration = Duration::from_secs(25);
+const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// What to do if a node of the chart may not list all pods.
 const WITHOUT_LISTS: &str = "Grant `list` on them in all namespaces, or name a reporter of this cluster in the chart's value \
@@ -210,20 +210,20 @@ impl InUse {
     }
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Whether finding the images in use needs the API server.
     pub(crate) fn asks_kubernetes(&self) -> bool {
         self.own.kubernetes.is_some()
     }
 
-    /// Asks all other clusters and all followers for a report, and waits until [`Upkeep::in_use`] has them. Returns
+    /// Asks all other clusters and all followers for a report, and waits until [`Maintenance::in_use`] has them. Returns
     /// `false` if there are none.
     ///
     /// # Errors
     /// A cluster is silent or has not reported in time, so nothing may be deleted.
-    pub(super) async fn renew_reports(&self, patience: Duration) -> Result<bool, CollectError> {
-        let has_clusters = self.renew_cluster_reports(patience).await?;
-        let has_followers = self.followers().renew_reports(patience.min(FOLLOWERS_PATIENCE)).await;
+    pub(super) async fn renew_reports(&self, max_wait: Duration) -> Result<bool, CollectError> {
+        let has_clusters = self.renew_cluster_reports(max_wait).await?;
+        let has_followers = self.followers().renew_reports(max_wait.min(FOLLOWERS_TIMEOUT)).await;
         if !has_followers.map_err(CollectError::Pulls)? {
             return Ok(has_clusters);
         }
@@ -231,18 +231,18 @@ impl Upkeep {
         Ok(true)
     }
 
-    /// As [`Upkeep::renew_reports`], without the followers. Two sites that follow each other would otherwise keep asking.
+    /// As [`Maintenance::renew_reports`], without the followers. Two sites that follow each other would otherwise keep asking.
     ///
     /// # Errors
     /// A cluster is silent or has not reported in time.
-    pub(crate) async fn renew_cluster_reports(&self, patience: Duration) -> Result<bool, CollectError> {
+    pub(crate) async fn renew_cluster_reports(&self, max_wait: Duration) -> Result<bool, CollectError> {
         if self.reporters().all().await?.is_empty() {
             return Ok(false);
         }
         let mut missing = self.reporters().silent().await?;
         if missing.is_empty() {
             let asked = self.consensus.propose(Uuid::new_v4(), Command::RequestReports).await?;
-            missing = self.reporters().missing_since(asked.revision, patience).await?;
+            missing = self.reporters().missing_since(asked.revision, max_wait).await?;
         }
         if !missing.is_empty() {
             return Err(CollectError::Unreported(missing));
@@ -260,10 +260,10 @@ impl Upkeep {
         self.in_use_by(Age::New, None).await
     }
 
-    /// As [`Upkeep::in_use`], without what a site has reported when it was a follower of this one.
+    /// As [`Maintenance::in_use`], without what a site has reported when it was a follower of this one.
     ///
     /// # Errors
-    /// As [`Upkeep::in_use`].
+    /// As [`Maintenance::in_use`].
     pub(crate) async fn in_use_besides(&self, site: Uuid) -> Result<InUse, CollectError> {
         self.in_use_by(Age::New, Some(site)).await
     }
@@ -271,15 +271,15 @@ impl Upkeep {
     /// The images that were in use a few seconds ago. See [`InUse::may_miss`].
     ///
     /// # Errors
-    /// As [`Upkeep::in_use`].
+    /// As [`Maintenance::in_use`].
     pub(crate) async fn recently_in_use(&self) -> Result<InUse, CollectError> {
         self.in_use_by(Age::Recent, None).await
     }
 
-    /// As [`Upkeep::recently_in_use`], without what a site has reported when it was a follower of this one.
+    /// As [`Maintenance::recently_in_use`], without what a site has reported when it was a follower of this one.
     ///
     /// # Errors
-    /// As [`Upkeep::in_use`].
+    /// As [`Maintenance::in_use`].
     pub(crate) async fn recently_in_use_besides(&self, site: Option<Uuid>) -> Result<InUse, CollectError> {
         self.in_use_by(Age::Recent, site).await
     }

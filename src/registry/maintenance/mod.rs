@@ -44,9 +44,9 @@ pub(crate) use storage_limit::StorageSize;
 /// The name in the history of tags for what a cache has evicted.
 pub(crate) const EVICTION_ACTOR: &str = "eviction";
 
-/// The upkeep of this node's blobs. Cheap to clone.
+/// The maintenance of this node's blobs. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     config: Arc<Config>,
     consensus: Consensus,
     blobs: Blobs,
@@ -76,8 +76,8 @@ struct Own {
     installation: Option<Installation>,
 }
 
-impl Upkeep {
-    /// Nothing runs until [`Upkeep::start`].
+impl Maintenance {
+    /// Nothing runs until [`Maintenance::start`].
     pub(crate) fn new(
         blobs: Blobs,
         documents: InForce,

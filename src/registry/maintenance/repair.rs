@@ -14,7 +14,7 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::Upkeep;
+use super::Maintenance;
 use super::confirmation::Outstanding;
 use crate::blobs::{BlobError, Compared, Presence, ScannedBlobs, StagingWriter, placement};
 use crate::peers::client::STALL_TIMEOUT;
@@ -52,7 +52,7 @@ const LAST_PAUSE: Duration = Duration::from_secs(8);
 
 /// The repair of one node.
 pub(super) struct Repair {
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     fresh: VecDeque<Fresh>,
     failed: HashMap<Digest, Pause>,
     fetches: JoinSet<(Digest, Result<bool, BlobError>)>,
@@ -98,9 +98,9 @@ struct Pause {
 
 impl Repair {
     /// Begins with a scan.
-    pub(super) fn new(upkeep: Upkeep) -> Self {
+    pub(super) fn new(maintenance: Maintenance) -> Self {
         Self {
-            upkeep,
+            maintenance,
             fresh: VecDeque::new(),
             failed: HashMap::new(),
             fetches: JoinSet::new(),
@@ -118,8 +118,8 @@ impl Repair {
 
     /// Runs until told to stop.
     pub(super) async fn run(mut self, task: Task) {
-        let mut applied = self.upkeep.consensus.applied_blobs();
-        let own = self.upkeep.own.clone();
+        let mut applied = self.maintenance.consensus.applied_blobs();
+        let own = self.maintenance.own.clone();
         loop {
             // In this order, so that the answers cover everything that was applied before the questions.
             let questions = own.questions.take();
@@ -131,7 +131,7 @@ impl Repair {
                 self.is_complete = false;
             }
             self.publish_counts();
-            if self.upkeep.blobs.tally().missing(1, |_| false).is_empty() {
+            if self.maintenance.blobs.tally().missing(1, |_| false).is_empty() {
                 self.disk_error = None;
             }
             task.report(stepped.and(self.disk_error.clone().map_or(Ok(()), Err)));
@@ -171,7 +171,7 @@ impl Repair {
     }
 
     fn publish_counts(&self) {
-        let (consensus, counts) = (&self.upkeep.consensus, self.upkeep.blobs.counts());
+        let (consensus, counts) = (&self.maintenance.consensus, self.maintenance.blobs.counts());
         if self.is_complete { consensus.set_blob_counts(counts) } else { consensus.set_incomplete_blob_counts(counts) }
     }
 
@@ -179,15 +179,15 @@ impl Repair {
         if !self.is_complete {
             return Outstanding::Unknown;
         }
-        let Some(missing) = self.upkeep.blobs.tally().all_missing(UNDER_WAY_MAX) else { return Outstanding::Many };
+        let Some(missing) = self.maintenance.blobs.tally().all_missing(UNDER_WAY_MAX) else { return Outstanding::Many };
         Outstanding::Few(self.fresh.iter().map(|fresh| (fresh.digest, fresh.size)).chain(missing).collect())
     }
 
     fn applied(&mut self, event: AppliedBlob) {
         match event {
             AppliedBlob::Linked { digest, size, replicas } => {
-                let default = self.upkeep.config.replicas;
-                self.upkeep.blobs.replicas().write().linked(&digest, replicas, default);
+                let default = self.maintenance.config.replicas;
+                self.maintenance.blobs.replicas().write().linked(&digest, replicas, default);
                 self.committed(digest, size);
             }
             AppliedBlob::Collected => {}
@@ -196,10 +196,10 @@ impl Repair {
     }
 
     async fn step(&mut self) -> Result<(), StorageError> {
-        let consensus = &self.upkeep.consensus;
+        let consensus = &self.maintenance.consensus;
         let current = Compared { layout: consensus.layout_revision(), rules: consensus.rules().revision() };
         let is_due = self.scan.is_none() && (self.missed || self.next_scan <= Instant::now());
-        let has_caught_up = self.upkeep.own.readiness.has_caught_up();
+        let has_caught_up = self.maintenance.own.readiness.has_caught_up();
         let has_changed = current != self.compared || has_caught_up != self.has_caught_up;
         if has_changed || self.missed {
             self.is_complete = false;
@@ -232,7 +232,7 @@ impl Repair {
             scan.seen.add(&digest);
         }
         // A blob that is pushed to many repositories is committed once for each of them.
-        if self.upkeep.blobs.tally().is_held(&digest) {
+        if self.maintenance.blobs.tally().is_held(&digest) {
             return;
         }
         if self.fresh.len() >= FRESH_MAX {
@@ -253,7 +253,7 @@ impl Repair {
         let missing = found.into_iter().filter(|(_, found)| *found == Presence::Missing);
         let missing: HashSet<Digest> = missing.map(|(digest, _)| digest).collect();
         for fresh in due {
-            let arriving = self.upkeep.blobs.copies().is_arriving(fresh.size, ARRIVING);
+            let arriving = self.maintenance.blobs.copies().is_arriving(fresh.size, ARRIVING);
             if missing.contains(&fresh.digest) && arriving && fresh.put_off < ARRIVING_TIMES {
                 self.fresh.push_back(Fresh { due: now + ARRIVING, put_off: fresh.put_off + 1, ..fresh });
             }
@@ -267,24 +267,24 @@ impl Repair {
         if self.scan.is_some() || Instant::now() < due {
             return Ok(());
         }
-        let registry = self.upkeep.consensus.registry().clone();
+        let registry = self.maintenance.consensus.registry().clone();
         let mut page = blocking(move || registry.file_blobs(after.as_ref(), SPOT_CHECK_ROWS)).await??;
         self.spot_check = (Instant::now() + SPOT_CHECK_EVERY, page.next);
-        page.blobs.retain(|(digest, _)| self.upkeep.blobs.tally().is_held(digest));
+        page.blobs.retain(|(digest, _)| self.maintenance.blobs.tally().is_held(digest));
         self.missed |= self.compare(page.blobs).await?.iter().any(|(_, found)| *found == Presence::Missing);
         Ok(())
     }
 
     /// Looks for blobs on the disk, and counts them.
     async fn compare(&self, blobs: Vec<(Digest, u64)>) -> Result<Vec<(Digest, Presence)>, StorageError> {
-        let upkeep = self.upkeep.clone();
+        let maintenance = self.maintenance.clone();
         blocking(move || {
             let compared = blobs.into_iter().map(|(digest, size)| {
-                let found = upkeep.look_for(&digest, size)?;
+                let found = maintenance.look_for(&digest, size)?;
                 if found == Presence::Missing {
-                    upkeep.blobs.note_if_vanished(&digest)?;
+                    maintenance.blobs.note_if_vanished(&digest)?;
                 }
-                upkeep.blobs.tally().record(&digest, size, found);
+                maintenance.blobs.tally().record(&digest, size, found);
                 Ok((digest, found))
             });
             compared.collect()
@@ -296,16 +296,16 @@ impl Repair {
     async fn begin_scan(&mut self) -> Result<(), StorageError> {
         let started = Instant::now();
         (self.scan, self.missed) = (None, false);
-        let (consensus, default) = (self.upkeep.consensus.clone(), self.upkeep.config.replicas);
+        let (consensus, default) = (self.maintenance.consensus.clone(), self.maintenance.config.replicas);
         let replicas = blocking(move || consensus.registry().replicas(&consensus.rules(), default)).await??;
-        *self.upkeep.blobs.replicas().write() = replicas;
+        *self.maintenance.blobs.replicas().write() = replicas;
         self.scan = Some(Scan { started, after: None, seen: ScannedBlobs::default() });
         Ok(())
     }
 
     async fn scan_a_page(&mut self) -> Result<(), StorageError> {
         let Some(mut scan) = self.scan.take() else { return Ok(()) };
-        let (registry, after) = (self.upkeep.consensus.registry().clone(), scan.after);
+        let (registry, after) = (self.maintenance.consensus.registry().clone(), scan.after);
         let page = blocking(move || registry.file_blobs(after.as_ref(), SCAN_ROWS)).await??;
         self.compare(page.blobs).await?.iter().for_each(|(digest, _)| scan.seen.add(digest));
         if page.next.is_some() {
@@ -318,9 +318,9 @@ impl Repair {
             // The blobs that this scan found are counted, but there may be others.
             return Ok(());
         }
-        self.upkeep.blobs.tally().compared(&scan.seen, self.compared);
+        self.maintenance.blobs.tally().compared(&scan.seen, self.compared);
         self.is_complete = self.has_caught_up;
-        let (counts, duration_ms) = (self.upkeep.blobs.counts(), scan.started.elapsed().as_millis());
+        let (counts, duration_ms) = (self.maintenance.blobs.counts(), scan.started.elapsed().as_millis());
         tracing::debug!(?counts, duration_ms, "compared the blobs on this node with those that it should have");
         Ok(())
     }
@@ -338,12 +338,12 @@ impl Repair {
                 || self.failed.get(digest).is_some_and(|pause| now < pause.until)
                 || fresh.iter().any(|fresh| fresh.digest == *digest)
         };
-        for (digest, size) in self.upkeep.blobs.tally().missing(free, waits) {
+        for (digest, size) in self.maintenance.blobs.tally().missing(free, waits) {
             self.fetching.push(digest);
-            let upkeep = self.upkeep.clone();
-            self.fetches.spawn(async move { (digest, upkeep.fetch(digest, size).await) });
+            let maintenance = self.maintenance.clone();
+            self.fetches.spawn(async move { (digest, maintenance.fetch(digest, size).await) });
         }
-        if self.fetching.is_empty() && self.scan.is_none() && self.upkeep.blobs.tally().needs_scan() {
+        if self.fetching.is_empty() && self.scan.is_none() && self.maintenance.blobs.tally().needs_scan() {
             self.next_scan = self.next_scan.min(now + FIRST_PAUSE);
         }
     }
@@ -373,11 +373,11 @@ impl Repair {
                 let is_nowhere = matches!(result, Err(BlobError::Unreachable));
                 // Not after the first failure, because a push may still be sending it.
                 if is_nowhere && before.is_some() {
-                    self.upkeep.blobs.tally().nowhere(&digest);
+                    self.maintenance.blobs.tally().nowhere(&digest);
                 }
-                if is_nowhere && self.upkeep.blobs.disk().is_unreadable(&digest) {
+                if is_nowhere && self.maintenance.blobs.disk().is_unreadable(&digest) {
                     // Try the unreadable file again: perhaps the disk only failed for a while.
-                    self.upkeep.blobs.suspect(digest);
+                    self.maintenance.blobs.suspect(digest);
                 }
                 let is_lasting = length == LAST_PAUSE && before != Some(LAST_PAUSE);
                 if is_lasting && is_nowhere {
@@ -392,7 +392,7 @@ impl Repair {
     }
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Whether this node has a blob of this size, and whether it should have it. Reads the disk.
     pub(super) fn look_for(&self, digest: &Digest, size: u64) -> Result<Presence, StorageError> {
         let (own, members) = (self.blobs.node_id(), self.consensus.members());

@@ -14,8 +14,8 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::companions::TagRole;
-use super::in_use::{COMMAND_PATIENCE, InUse, LEADER_PATIENCE};
-use super::{CollectError, Upkeep};
+use super::in_use::{COMMAND_TIMEOUT, InUse, LEADER_TIMEOUT};
+use super::{CollectError, Maintenance};
 use crate::documents::in_force::Versioned;
 use crate::documents::retention::{Kept, RetentionRules};
 use crate::peers::client::PeerError;
@@ -78,14 +78,14 @@ pub(crate) struct Expired {
     pub(crate) notice_ends_ms: Option<u64>,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// The retention rules in force.
     ///
     /// # Errors
     /// They cannot be read.
     pub(crate) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
-        let upkeep = self.clone();
-        Ok(blocking(move || upkeep.documents().retention(upkeep.consensus.registry())).await??)
+        let maintenance = self.clone();
+        Ok(blocking(move || maintenance.documents().retention(maintenance.consensus.registry())).await??)
     }
 
     /// The tags that no rule keeps now, with up to `limit` of them in the list.
@@ -122,16 +122,16 @@ impl Upkeep {
         limit: usize,
         are_new: bool,
     ) -> Result<Expired, CollectError> {
-        let (upkeep, in_use) = (self.clone(), self.in_use().await?);
+        let (maintenance, in_use) = (self.clone(), self.in_use().await?);
         let expired = blocking(move || {
             let mut expired = Expired::default();
-            let in_force = upkeep.consensus.rules();
+            let in_force = maintenance.consensus.rules();
             let tried = are_new
-                .then(|| Rules::clone(&in_force).with_space(&rules.space, upkeep.consensus.now_ms()).ok())
+                .then(|| Rules::clone(&in_force).with_space(&rules.space, maintenance.consensus.now_ms()).ok())
                 .flatten();
-            upkeep.each_repository(&rules, |repository, kept| {
+            maintenance.each_repository(&rules, |repository, kept| {
                 let mut manifests = HashMap::new();
-                upkeep.each_expired(repository, kept, &in_use, &BTreeMap::new(), |tag| {
+                maintenance.each_expired(repository, kept, &in_use, &BTreeMap::new(), |tag| {
                     expired.total += 1;
                     if manifests.len() < MEASURED_MAX {
                         *manifests.entry(tag.digest).or_insert(0) += 1;
@@ -141,9 +141,10 @@ impl Upkeep {
                     }
                     Ok(())
                 })?;
-                expired.bytes += upkeep.size_of(repository, manifests)?;
+                expired.bytes += maintenance.size_of(repository, manifests)?;
                 let Some(kept) = kept else { return Ok(()) };
-                let untagged = upkeep.untagged(repository, tried.as_ref().unwrap_or(&in_force), Some(kept), &in_use)?;
+                let untagged =
+                    maintenance.untagged(repository, tried.as_ref().unwrap_or(&in_force), Some(kept), &in_use)?;
                 expired.untagged_total += untagged.len() as u64;
                 let left = limit.saturating_sub(expired.untagged.len());
                 expired.untagged.extend(untagged.into_iter().take(left).map(|one| (repository.clone(), one)));
@@ -161,18 +162,18 @@ impl Upkeep {
     pub(crate) async fn delete_expired_tags(&self) -> Result<u64, CollectError> {
         self.report_pulls().await?;
         let in_force = self.current_rules().await?;
-        self.delete_expired_by(in_force, COMMAND_PATIENCE).await
+        self.delete_expired_by(in_force, COMMAND_TIMEOUT).await
     }
 
     async fn delete_expired_by(
         &self,
         in_force: Versioned<RetentionRules>,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<u64, CollectError> {
         let mut deleted = 0;
         loop {
             let mut found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
-            if found.total > 0 && self.renew_reports(patience).await? {
+            if found.total > 0 && self.renew_reports(max_wait).await? {
                 let planned = HashSet::<ExpiredTag>::from_iter(found.tags);
                 self.report_pulls().await?;
                 found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
@@ -207,11 +208,11 @@ impl Upkeep {
         if planned.is_empty() {
             return Ok(Vec::new());
         }
-        let (upkeep, in_use) = (self.clone(), self.in_use().await?);
+        let (maintenance, in_use) = (self.clone(), self.in_use().await?);
         let found = blocking(move || {
             let mut found = Vec::new();
             for (repository, planned) in &planned {
-                upkeep.each_expired(repository, rules.kept(repository).as_ref(), &in_use, planned, |expired| {
+                maintenance.each_expired(repository, rules.kept(repository).as_ref(), &in_use, planned, |expired| {
                     found.extend(planned.contains_key(&expired.tag).then(|| format!("{repository}:{}", expired.tag)));
                     Ok(())
                 })?;
@@ -265,7 +266,7 @@ impl Upkeep {
         match in_force.revision > 0 && self.is_in_force_for(&in_force, NOTICE) {
             true => {
                 self.report_pulls().await?;
-                self.delete_expired_by(in_force, LEADER_PATIENCE).await
+                self.delete_expired_by(in_force, LEADER_TIMEOUT).await
             }
             false => Ok(0),
         }

@@ -17,7 +17,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, Semaphore};
 use utoipa::ToSchema;
 
-use super::Upkeep;
+use super::Maintenance;
 use super::byte_rate::Rate;
 use crate::blobs::Claim;
 use crate::process::blocking::blocking;
@@ -177,7 +177,7 @@ impl Scrub {
     }
 }
 
-impl Upkeep {
+impl Maintenance {
     /// The progress of this node's scrub.
     pub(crate) fn scrub_status(&self) -> ScrubStatus {
         let pass = self.scrub().pass.lock().clone();
@@ -233,8 +233,8 @@ impl Upkeep {
 
     /// Stores the position of the scrub.
     pub(super) async fn save_scrub(&self) {
-        let upkeep = self.clone();
-        let _ = blocking(move || upkeep.scrub().write()).await;
+        let maintenance = self.clone();
+        let _ = blocking(move || maintenance.scrub().write()).await;
     }
 
     /// One pass. It continues the last one if that was interrupted, unless a new pass was requested.
@@ -272,10 +272,10 @@ impl Upkeep {
     }
 
     async fn pass_at(&self, is_asked: bool, task: &Task) -> Result<(), StorageError> {
-        let upkeep = self.clone();
+        let maintenance = self.clone();
         blocking(move || {
-            let returned = take_back(upkeep.blobs.disk())?;
-            returned.iter().try_for_each(|digest| upkeep.count(digest))
+            let returned = take_back(maintenance.blobs.disk())?;
+            returned.iter().try_for_each(|digest| maintenance.count(digest))
         })
         .await??;
         let mut bytes = if is_asked { self.config.repair_rate.as_u64() } else { self.slow_rate() };
@@ -329,18 +329,18 @@ impl Upkeep {
     fn verify_soon(&self, digest: Digest, task: Task) {
         // Too many files are being verified. The scrub verifies this one later.
         let Ok(turn) = self.scrub().suspects.clone().try_acquire_owned() else { return };
-        let upkeep = self.clone();
+        let maintenance = self.clone();
         tokio::spawn(async move {
             let began = Instant::now();
             // The pull that found it may be fetching a copy from another node.
             let claim = loop {
-                match upkeep.blobs.claims().claim_to_verify(digest) {
+                match maintenance.blobs.claims().claim_to_verify(digest) {
                     Some(claim) => break claim,
                     None if began.elapsed() > CLAIMED_WITHIN => return,
                     None => tokio::time::sleep(CLAIMED_EACH).await,
                 }
             };
-            let checked = upkeep.check(claim, None).await;
+            let checked = maintenance.check(claim, None).await;
             task.report(checked.map(drop).map_err(|error| format!("cannot verify {digest}: {error}")));
             drop(turn);
         });
@@ -386,28 +386,28 @@ impl Upkeep {
                 }
             }
         }
-        let upkeep = self.clone();
+        let maintenance = self.clone();
         if reading.hasher.finish() == digest {
             if self.blobs.disk().found_readable(&digest) {
-                let upkeep = self.clone();
-                blocking(move || upkeep.count(&digest)).await??;
+                let maintenance = self.clone();
+                blocking(move || maintenance.count(&digest)).await??;
             }
             let sums = reading.sums.finish();
             if !reading.blob.has_sums(&sums) {
-                blocking(move || upkeep.blobs.disk().keep_sums(&digest, &sums)).await?;
+                blocking(move || maintenance.blobs.disk().keep_sums(&digest, &sums)).await?;
             }
             return Ok(true);
         }
-        blocking(move || upkeep.set_aside(&digest, &reading.blob)).await??;
+        blocking(move || maintenance.set_aside(&digest, &reading.blob)).await??;
         Ok(true)
     }
 
     /// Marks this node's file as unreadable, so that repair replaces it with a copy from another node.
     async fn wants_another(&self, digest: Digest, blob: Option<BlobFile>) -> Result<(), StorageError> {
-        let upkeep = self.clone();
+        let maintenance = self.clone();
         blocking(move || {
-            upkeep.blobs.disk().found_unreadable(&digest, blob.as_ref());
-            upkeep.count(&digest)
+            maintenance.blobs.disk().found_unreadable(&digest, blob.as_ref());
+            maintenance.count(&digest)
         })
         .await?
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use flotilla_raft::Tasks;
 use tokio::sync::oneshot;
 
-use super::Upkeep;
+use super::Maintenance;
 use crate::process::blocking::blocking;
 
 /// How often to ask whether the volume was enlarged.
@@ -27,7 +27,7 @@ pub(crate) struct StorageSize {
     pub(crate) limit: Option<u64>,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// How much room the blobs have. Once a size is known, the store has measured them.
     pub(crate) fn storage_size(&self) -> StorageSize {
         *self.own.storage_size.lock()
@@ -38,14 +38,14 @@ impl Upkeep {
         if self.config.storage_limit.is_none() && self.own.installation.is_none() {
             return;
         }
-        let (upkeep, (first_round, ended)) = (self.clone(), oneshot::channel::<()>());
+        let (maintenance, (first_round, ended)) = (self.clone(), oneshot::channel::<()>());
         tasks.spawn("storage limit", |task| async move {
             let mut measured = None;
-            task.report(upkeep.update_limit(&mut measured).await);
+            task.report(maintenance.update_limit(&mut measured).await);
             drop(first_round);
             loop {
                 tokio::time::sleep(LOOK_EVERY).await;
-                task.report(upkeep.update_limit(&mut measured).await);
+                task.report(maintenance.update_limit(&mut measured).await);
             }
         });
         let _ = tokio::time::timeout(KNOWN_WITHIN, ended).await;

@@ -7,7 +7,7 @@ use flotilla_raft::Member;
 use flotilla_storage::{Digest, StorageError};
 use futures::future::join_all;
 
-use super::Upkeep;
+use super::Maintenance;
 use crate::blobs::placement;
 use crate::process::blocking::blocking;
 
@@ -17,7 +17,7 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// How many copies are checked at a time.
 const ASKED_AT_ONCE: usize = 32;
 
-impl Upkeep {
+impl Maintenance {
     /// Removes copies that belong on other nodes and have arrived there. One that fails does not stop the others.
     pub(super) async fn remove_surplus(self) -> Result<(), StorageError> {
         let mut result = Ok(());
@@ -49,13 +49,13 @@ impl Upkeep {
             self.consensus.promises().stay(&digest);
             return (digest, Ok(false));
         }
-        let upkeep = self.clone();
+        let maintenance = self.clone();
         let removed = blocking(move || {
-            let consensus = &upkeep.consensus;
+            let consensus = &maintenance.consensus;
             // If the layout has changed, other nodes should have been asked.
             let is_same = || consensus.layout_revision() == revision;
             let removed =
-                consensus.promises().remove_leaving(&digest, is_same, || upkeep.blobs.disk().take_out(&digest));
+                consensus.promises().remove_leaving(&digest, is_same, || maintenance.blobs.disk().take_out(&digest));
             // Dropped here, where it may take a while.
             removed.map(|taken| taken.map(drop))
         });

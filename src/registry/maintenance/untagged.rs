@@ -7,7 +7,7 @@ use flotilla_raft::{Command, RepositoryName, actor};
 use flotilla_storage::{Digest, StorageError};
 
 use super::retention::{self, ExpiredTag, FOUND_MAX, RETENTION_ACTOR};
-use super::{CollectError, Upkeep};
+use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
 
 /// The most manifests that one log entry deletes, because other entries wait while it is applied.
@@ -21,15 +21,15 @@ struct DueImages {
     orphans: HashSet<ExpiredTag>,
 }
 
-impl Upkeep {
-    /// Leaves out repositories with retention rules that have not been in force for the time `notice`. `patience` is for the
+impl Maintenance {
+    /// Leaves out repositories with retention rules that have not been in force for the time `notice`. `max_wait` is for the
     /// reports of other clusters. Returns how many manifests were deleted.
-    pub(super) async fn collect_untagged(&self, notice: Duration, patience: Duration) -> Result<u64, CollectError> {
+    pub(super) async fn collect_untagged(&self, notice: Duration, max_wait: Duration) -> Result<u64, CollectError> {
         let mut count = 0;
         while self.consensus.rules().collects_untagged() {
             let DueImages { mut manifests, mut orphans } = self.due_images(notice).await?;
             let is_all = manifests.len() < FOUND_MAX;
-            if manifests.len() + orphans.len() > 0 && self.renew_reports(patience).await? {
+            if manifests.len() + orphans.len() > 0 && self.renew_reports(max_wait).await? {
                 let still = self.due_images(notice).await?;
                 (manifests, orphans) = (&manifests & &still.manifests, &orphans & &still.orphans);
             }
@@ -49,18 +49,19 @@ impl Upkeep {
     async fn due_images(&self, notice: Duration) -> Result<DueImages, CollectError> {
         self.report_pulls().await?;
         let (in_force, in_use) = futures::try_join!(self.current_rules(), self.in_use())?;
-        let (upkeep, is_noticed) = (self.clone(), self.is_in_force_for(&in_force, notice));
+        let (maintenance, is_noticed) = (self.clone(), self.is_in_force_for(&in_force, notice));
         let found = blocking(move || {
-            let (mut due, rules, now_ms) = (DueImages::default(), upkeep.consensus.rules(), upkeep.consensus.now_ms());
-            upkeep.each_repository(&in_force.content, |repository, kept| {
+            let (mut due, rules, now_ms) =
+                (DueImages::default(), maintenance.consensus.rules(), maintenance.consensus.now_ms());
+            maintenance.each_repository(&in_force.content, |repository, kept| {
                 if kept.is_none() {
-                    upkeep.each_expired(repository, None, &in_use, &BTreeMap::new(), |tag| {
+                    maintenance.each_expired(repository, None, &in_use, &BTreeMap::new(), |tag| {
                         due.orphans.extend((due.orphans.len() < FOUND_MAX).then_some(tag));
                         Ok(())
                     })?;
                 }
                 if kept.is_none() || is_noticed {
-                    let found = upkeep
+                    let found = maintenance
                         .untagged(repository, &rules, kept, &in_use)?
                         .into_iter()
                         .filter(|it| it.due_ms <= now_ms);

@@ -211,7 +211,7 @@ pub(super) const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Where a manifest comes from that no client pushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum ManifestOrigin {
     /// This registry: its history, or another repository.
     Registry,
     /// Another registry, where it can be fetched again.
@@ -229,13 +229,13 @@ pub(crate) async fn store(
     digest: Digest,
     media_type: Option<String>,
     bytes: Bytes,
-    origin: Origin,
+    origin: ManifestOrigin,
 ) -> Result<(), HttpError> {
     let (_, document) =
         examine(oci, &Reference::Digest(digest), ManifestSource::Served, media_type, bytes.clone()).await?;
     let (tags, condition) = tag.map_or((Vec::new(), None), |(tag, condition)| (vec![tag], Some(condition)));
     let put = ManifestPut { tags, condition, ..described(repository, digest, &bytes, document) };
-    let stored = propose(oci, put, &bytes, |put| command(oci, put, origin == Origin::Upstream, false)).await?;
+    let stored = propose(oci, put, &bytes, |put| command(oci, put, origin == ManifestOrigin::Upstream, false)).await?;
     // Otherwise, the next client would make this node fetch it again.
     oci.consensus.wait_applied(stored.revision, APPLIED_WITHIN).await;
     stored.result.map(drop).map_err(|refusal| HttpError::from(refusal).revision(stored.revision))

@@ -7,7 +7,7 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::manifest_document::DESCRIPTORS_MAX;
-use super::manifests::{self, APPLIED_WITHIN, Origin};
+use super::manifests::{self, APPLIED_WITHIN, ManifestOrigin};
 use super::{Oci, past};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::registry::view::Repository;
@@ -132,6 +132,14 @@ async fn restore(oci: &Oci, repository: &Repository, digest: Digest, former: For
         }
     }
     let bytes = manifests::bytes(oci, &digest, &former.record).await?;
-    manifests::store(oci, repository.name(), None, digest, Some(former.record.media_type), bytes, Origin::Registry)
-        .await
+    manifests::store(
+        oci,
+        repository.name(),
+        None,
+        digest,
+        Some(former.record.media_type),
+        bytes,
+        ManifestOrigin::Registry,
+    )
+    .await
 }

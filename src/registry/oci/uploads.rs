@@ -14,13 +14,13 @@ use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
 use super::DOCKER_CONTENT_DIGEST;
-use crate::access::fairness::Claimant;
+use crate::access::fairness::PoolClient;
 use crate::blobs::BodyError;
 use crate::http::FLOTILLA_REVISION;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::{header, query, query_all};
 use crate::http::{checked, decimal};
-use crate::registry::uploads::{OneRequest, Session, Turn, UploadError, Uploads, upload_id};
+use crate::registry::uploads::{OneRequest, Session, SessionGuard, UploadError, Uploads, upload_id};
 use content_range::ChunkRange;
 use forward::Forwarded;
 
@@ -54,7 +54,7 @@ pub(crate) async fn start(
         ));
     }
     uploads.blobs().require_room().await?;
-    let uploader = Claimant::current().ok_or_else(HttpError::internal)?.holder;
+    let uploader = PoolClient::current().ok_or_else(HttpError::internal)?.holder;
     let session = uploads.open_session(&repository, uploader).map_err(|error| refuse(error, None))?;
     let Some(digest) = digest else { return Ok(progress(StatusCode::ACCEPTED, &session)) };
     let session = OneRequest(session);
@@ -168,7 +168,7 @@ async fn appended(
     session: &std::sync::Arc<Session>,
     digest: Option<Digest>,
     payload: web::Payload,
-) -> Result<Turn, UploadError> {
+) -> Result<SessionGuard, UploadError> {
     let mut turn = session.turn().await?;
     // A repeated closing request sends bytes that are already durable here.
     if turn.is_sealed() {

@@ -276,10 +276,10 @@ impl Followers {
     pub(crate) async fn await_blocks(
         &self,
         revision: u64,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Vec<FollowerStatus>, StorageError> {
         let has_them = |contact: &FollowerContact| contact.blocks_revision >= revision;
-        let left = self.await_all(patience, has_them).await?;
+        let left = self.await_all(max_wait, has_them).await?;
         Ok(left.iter().map(|known| known.status(self.consensus.now_ms())).collect())
     }
 
@@ -287,24 +287,24 @@ impl Followers {
     ///
     /// # Errors
     /// There is no quorum, or the data is damaged.
-    pub(crate) async fn renew_reports(&self, patience: Duration) -> anyhow::Result<bool> {
+    pub(crate) async fn renew_reports(&self, max_wait: Duration) -> anyhow::Result<bool> {
         let known = self.current().await?;
         let can_report = known.iter().filter_map(KnownFollower::active).any(|contact| !contact.is_older);
         if !can_report || self.consensus.level() < level::SITES {
             return Ok(false);
         }
         let asked = self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Ask)).await?.revision;
-        self.await_all(patience, |contact| contact.is_older || contact.reported >= asked).await?;
+        self.await_all(max_wait, |contact| contact.is_older || contact.reported >= asked).await?;
         Ok(true)
     }
 
     /// Waits until all followers are done or silent. Returns those that are not done.
     async fn await_all(
         &self,
-        patience: Duration,
+        max_wait: Duration,
         is_done: impl Fn(&FollowerContact) -> bool,
     ) -> Result<Vec<KnownFollower>, StorageError> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + max_wait;
         loop {
             let mut left = self.current().await?;
             left.retain(|known| !known.contact.as_ref().is_some_and(|heard| is_done(&heard.contact)));

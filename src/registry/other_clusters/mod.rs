@@ -173,8 +173,8 @@ impl Reporters {
     ///
     /// # Errors
     /// Damaged data.
-    pub(crate) async fn missing_since(&self, revision: u64, patience: Duration) -> Result<Vec<String>, StorageError> {
-        let deadline = Instant::now() + patience;
+    pub(crate) async fn missing_since(&self, revision: u64, max_wait: Duration) -> Result<Vec<String>, StorageError> {
+        let deadline = Instant::now() + max_wait;
         loop {
             let mut missing = self.current().await?;
             missing.retain(|it| it.last.is_none_or(|last| last.revision < revision));

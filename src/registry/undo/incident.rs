@@ -66,7 +66,7 @@ pub(super) fn account(actor: &str) -> &str {
 
 /// What has happened to a manifest in a repository since an incident first touched it.
 #[derive(Default)]
-pub(super) struct Trail {
+pub(super) struct ManifestHistory {
     /// If the incident began by adding it: when.
     pub(super) added_ms: Option<u64>,
     /// When somebody else last added it.
@@ -77,7 +77,7 @@ pub(super) struct Trail {
     pub(super) deleted_again_by: Option<String>,
 }
 
-impl Trail {
+impl ManifestHistory {
     /// Whether the incident has brought it here. `time_ms` is that of its record, which an undo does not change.
     pub(super) fn is_own(&self, time_ms: Option<u64>) -> bool {
         self.added_ms.is_some() && (self.added_again_ms.is_none() || self.added_again_ms != time_ms)
@@ -89,7 +89,7 @@ impl Trail {
 pub(super) struct Touched {
     /// Tags, with the revision at which it last changed each.
     pub(super) tags: BTreeMap<(RepositoryName, Tag), u64>,
-    pub(super) manifests: BTreeMap<(RepositoryName, Digest), Trail>,
+    pub(super) manifests: BTreeMap<(RepositoryName, Digest), ManifestHistory>,
     /// For each manifest that it has added: the repositories that got it from then on, from anybody.
     pub(super) spread: BTreeMap<Digest, BTreeSet<RepositoryName>>,
     /// Some other accounts that made changes at the same time.
@@ -152,20 +152,20 @@ impl Touched {
         // The record of a copied manifest has the time of its original.
         let time_ms = notes.provenance.time_ms(time_ms);
         if is_included {
-            let trail = self
+            let history = self
                 .manifests
                 .entry(key)
-                .or_insert(Trail { added_ms: is_added.then_some(time_ms), ..Trail::default() });
-            trail.was_deleted |= !is_added;
-            trail.deleted_again_by = None;
-            if trail.added_ms.is_some() {
+                .or_insert(ManifestHistory { added_ms: is_added.then_some(time_ms), ..ManifestHistory::default() });
+            history.was_deleted |= !is_added;
+            history.deleted_again_by = None;
+            if history.added_ms.is_some() {
                 self.spread.entry(digest).or_default().insert(repository);
             }
-        } else if let Some(trail) = self.manifests.get_mut(&key) {
+        } else if let Some(history) = self.manifests.get_mut(&key) {
             if is_added {
-                trail.added_again_ms = Some(time_ms)
+                history.added_again_ms = Some(time_ms)
             } else {
-                trail.deleted_again_by = Some(actor::original(&actor).to_owned())
+                history.deleted_again_by = Some(actor::original(&actor).to_owned())
             }
         } else if let Some(repositories) = self.spread.get_mut(&digest).filter(|_| is_added) {
             repositories.insert(repository);

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::documents::access::ANONYMOUS;
 use crate::http::error::{HttpError, blocking_http};
-use crate::registry::maintenance::{RETENTION_ACTOR, Upkeep};
+use crate::registry::maintenance::{Maintenance, RETENTION_ACTOR};
 use crate::values::timestamp::rfc3339;
 pub(crate) use incident::Incident;
 use incident::Touched;
@@ -37,17 +37,17 @@ const WARN_WITHIN: Duration = Duration::from_secs(5);
 /// 400 if it is too large, 409 if retention would delete the tags again, 503 without a quorum.
 pub(crate) async fn undo(
     consensus: &Consensus,
-    upkeep: &Upkeep,
+    maintenance: &Maintenance,
     mut incident: Incident,
     is_dry_run: bool,
 ) -> Result<UndoReport, HttpError> {
     consensus.read_barrier().await?;
     // Nothing can return to a repository while it is being deleted.
-    upkeep.finish_deletions().await?;
+    maintenance.finish_deletions().await?;
     consensus.read_barrier().await?;
     incident.revisions = *incident.revisions.start()..=consensus.applied_index().min(*incident.revisions.end());
     let mut plan = make_plan(consensus, &incident).await?;
-    check_retention(upkeep, &incident, &mut plan).await?;
+    check_retention(maintenance, &incident, &mut plan).await?;
     let UndoPlan { steps, mut report, .. } = plan;
     if is_dry_run {
         return Ok(report);
@@ -89,9 +89,9 @@ async fn make_plan(consensus: &Consensus, incident: &Incident) -> Result<UndoPla
 }
 
 /// Adds a refusal or a warning if the rules in force would delete some of the tags that return.
-async fn check_retention(upkeep: &Upkeep, incident: &Incident, plan: &mut UndoPlan) -> Result<(), HttpError> {
+async fn check_retention(maintenance: &Maintenance, incident: &Incident, plan: &mut UndoPlan) -> Result<(), HttpError> {
     let is_retention = incident.actor.as_deref() == Some(RETENTION_ACTOR);
-    let expired = upkeep.expired_after(std::mem::take(&mut plan.tags));
+    let expired = maintenance.expired_after(std::mem::take(&mut plan.tags));
     let expired = if is_retention {
         expired.await?
     } else {

@@ -6,7 +6,7 @@ use flotilla_raft::rules::Rules;
 use flotilla_raft::{Registry, RepositoryName, Tag, TagPush, TagRecord, UndoAction, UndoStep};
 use flotilla_storage::{Digest, StorageError};
 
-use super::incident::{Incident, PAGE, Touched, Trail, account};
+use super::incident::{Incident, ManifestHistory, PAGE, Touched, account};
 use super::summary::{RevertedTag, UndoConflict, UndoReport};
 use super::versions::Untouched;
 use super::{documents, pushed};
@@ -19,7 +19,7 @@ use crate::values::timestamp::rfc3339;
 const TAGS_NAMED: usize = 10;
 
 /// Why something is left alone; `None` if it is not.
-type Hindrance = Result<Option<String>, StorageError>;
+type Conflict = Result<Option<String>, StorageError>;
 
 /// The steps of an undo, and what they mean.
 #[derive(Default)]
@@ -65,9 +65,9 @@ impl UndoPlan {
             let hindrance = planner.unless_followed(repository, |planner| planner.revert(repository, tag, *last))?;
             planner.note(format!("{repository}:{tag}"), hindrance);
         }
-        for ((repository, digest), trail) in &touched.manifests {
+        for ((repository, digest), history) in &touched.manifests {
             let hindrance =
-                planner.unless_followed(repository, |planner| planner.take_back(repository, *digest, trail))?;
+                planner.unless_followed(repository, |planner| planner.take_back(repository, *digest, history))?;
             planner.note(format!("{repository}@{digest}"), hindrance);
         }
         planner.end_deletions()?;
@@ -91,7 +91,7 @@ impl UndoPlanner<'_> {
         self.plan.report.conflicts.extend(hindrance.map(|reason| UndoConflict { name, reason }));
     }
 
-    fn unless_followed(&mut self, repository: &RepositoryName, plan: impl FnOnce(&mut Self) -> Hindrance) -> Hindrance {
+    fn unless_followed(&mut self, repository: &RepositoryName, plan: impl FnOnce(&mut Self) -> Conflict) -> Conflict {
         match self.registry.follow_of(repository)? {
             Some(record) => Ok(Some(format!("it follows another site ({})", record.name))),
             None => plan(self),
@@ -103,7 +103,7 @@ impl UndoPlanner<'_> {
     }
 
     /// Plans the return of a tag, which the incident last changed at the revision `last`.
-    fn revert(&mut self, repository: &RepositoryName, tag: &Tag, last: u64) -> Hindrance {
+    fn revert(&mut self, repository: &RepositoryName, tag: &Tag, last: u64) -> Conflict {
         let version_at =
             |revision: u64| Ok(self.registry.tag_history(repository, tag, revision.checked_add(1), 1)?.pop());
         let floor = || Ok(self.registry.changes_floor()?.max(self.touched.floor));
@@ -159,7 +159,7 @@ impl UndoPlanner<'_> {
     }
 
     /// Plans the return of a manifest with everything below it, unless it is here.
-    fn revive(&mut self, repository: &RepositoryName, digest: Digest) -> Hindrance {
+    fn revive(&mut self, repository: &RepositoryName, digest: Digest) -> Conflict {
         if self.planned.contains(&(repository.clone(), digest))
             || self.registry.manifest(repository, &digest)?.is_some()
         {
@@ -187,15 +187,15 @@ impl UndoPlanner<'_> {
     }
 
     /// Plans the return of a manifest that the incident has deleted, or the deletion of a referrer that it has added.
-    fn take_back(&mut self, repository: &RepositoryName, digest: Digest, trail: &Trail) -> Hindrance {
+    fn take_back(&mut self, repository: &RepositoryName, digest: Digest, history: &ManifestHistory) -> Conflict {
         let images = ImageGraph::new(self.registry, repository);
-        if trail.is_own(images.with_deleted().record(&digest)?.map(|record| record.time_ms)) {
+        if history.is_own(images.with_deleted().record(&digest)?.map(|record| record.time_ms)) {
             return if images.subject_of(&digest)?.is_some() { self.withdraw(repository, digest) } else { Ok(None) };
         }
         let is_back = self.planned.contains(&(repository.clone(), digest)) || images.record(&digest)?.is_some();
         let remains = self.registry.former_manifest(repository, &digest)?.and_then(|former| former.remains);
-        match trail.deleted_again_by.as_deref().filter(|_| !remains.is_some_and(|it| it.is_withdrawn)) {
-            _ if is_back || !trail.was_deleted => Ok(None),
+        match history.deleted_again_by.as_deref().filter(|_| !remains.is_some_and(|it| it.is_withdrawn)) {
+            _ if is_back || !history.was_deleted => Ok(None),
             None => self.revive(repository, digest),
             Some(RETENTION_ACTOR) => Ok(None),
             Some(other) => Ok(Some(format!("{} has deleted it again since", account(other)))),
@@ -203,11 +203,12 @@ impl UndoPlanner<'_> {
     }
 
     /// Plans the deletion of a referrer, after the indexes of referrers in which the incident has listed it.
-    fn withdraw(&mut self, repository: &RepositoryName, digest: Digest) -> Hindrance {
+    fn withdraw(&mut self, repository: &RepositoryName, digest: Digest) -> Conflict {
         let images = ImageGraph::new(self.registry, repository);
         let all = Vec::from_iter(images.containers(digest, PAGE)?.into_iter().rev().chain([digest]));
         for one in &all {
-            if self.touched.manifests.get(&(repository.clone(), *one)).is_none_or(|trail| trail.added_ms.is_none()) {
+            if self.touched.manifests.get(&(repository.clone(), *one)).is_none_or(|history| history.added_ms.is_none())
+            {
                 return Ok(Some("an index of somebody else lists it".to_owned()));
             }
             // BuildKit's attestations are parts of their image.
@@ -307,7 +308,7 @@ impl UndoPlanner<'_> {
         }
         let listed = BTreeSet::from_iter(pushed.iter().map(|one| (one.repository.clone(), one.digest)));
         let mut added =
-            self.touched.manifests.iter().filter(|(_, trail)| trail.added_ms.is_some() && !trail.was_deleted);
+            self.touched.manifests.iter().filter(|(_, history)| history.added_ms.is_some() && !history.was_deleted);
         if let Some(((repository, _), _)) = added.find(|(key, _)| !listed.contains(key) && !self.planned.contains(key))
         {
             self.plan.report.warnings.push(format!(

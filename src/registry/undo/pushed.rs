@@ -25,9 +25,9 @@ pub(super) fn list(registry: &Registry, touched: &Touched) -> Result<Vec<PushedM
         }
         copies.insert(*digest, registry.manifest_holders(digest)? > holders);
     }
-    for ((repository, digest), trail) in &touched.manifests {
+    for ((repository, digest), history) in &touched.manifests {
         let record = ImageGraph::new(registry, repository).with_deleted().record(digest)?;
-        if trail.added_ms.is_none_or(|added_ms| record.as_ref().is_some_and(|record| record.time_ms < added_ms)) {
+        if history.added_ms.is_none_or(|added_ms| record.as_ref().is_some_and(|record| record.time_ms < added_ms)) {
             continue;
         }
         parts.extend(record.into_iter().flat_map(|record| record.manifests).map(|child| (repository.clone(), child)));

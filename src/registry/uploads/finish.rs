@@ -5,7 +5,7 @@ use bytes::Bytes;
 use flotilla_raft::{Answer, Body, Command, ProposeError, Refusal, WholeState as _, actor};
 use flotilla_storage::{Digest, SealError, StorageError};
 
-use super::session::{SessionContent, Turn, UploadError};
+use super::session::{SessionContent, SessionGuard, UploadError};
 use crate::blobs::{BlobError, Blobs, Redundancy, ReplicaSource, Replication};
 use crate::peers::client::Seal;
 use crate::process::request_id;
@@ -17,7 +17,7 @@ pub(crate) struct Finished {
     pub(crate) revision: u64,
 }
 
-impl Turn {
+impl SessionGuard {
     /// Ends the session. Its bytes become the blob `digest` of its repository. After an error, the session is as it was
     /// before this request. But once the bytes are durable here, only a retry of this request can end the session.
     ///

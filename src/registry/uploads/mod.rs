@@ -14,7 +14,7 @@ use flotilla_storage::{Digest, StorageError};
 use crate::blobs::Blobs;
 use sessions::Sessions;
 
-pub(crate) use session::{Session, Turn, UploadError};
+pub(crate) use session::{Session, SessionGuard, UploadError};
 pub(crate) use sessions::OneRequest;
 
 /// The upload sessions of this node. Cheap to clone.

@@ -4,13 +4,13 @@ use flotilla_raft::WholeState as _;
 use flotilla_raft::command::INLINE_BODY_MAX;
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
-use super::session::{Turn, UploadError};
+use super::session::{SessionGuard, UploadError};
 use crate::process::blocking::blocking;
 
 /// From this size on, in bytes, it is worth asking the disk for its free space.
 const LARGE: u64 = 1 << 20;
 
-impl Turn {
+impl SessionGuard {
     /// Checks that `length` more bytes can become part of a blob, whose digest is known in a closing request. The same
     /// limits apply again while the bytes arrive, because other uploads use the room as well.
     ///

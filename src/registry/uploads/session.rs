@@ -223,10 +223,10 @@ impl Session {
     ///
     /// # Errors
     /// `Busy`, `Unknown`; `Storage` if the rest of an earlier request could not be discarded.
-    pub(crate) async fn turn(self: &Arc<Self>) -> Result<Turn, UploadError> {
+    pub(crate) async fn turn(self: &Arc<Self>) -> Result<SessionGuard, UploadError> {
         let lock = Arc::clone(&self.content).lock_owned();
         let content = timeout(TURN_TIMEOUT, lock).await.map_err(|_| UploadError::Busy)?;
-        let mut turn = Turn { session: Arc::clone(self), content };
+        let mut turn = SessionGuard { session: Arc::clone(self), content };
         turn.roll_back().await?;
         self.check_open()?;
         match *turn.content {
@@ -285,12 +285,12 @@ impl Session {
 }
 
 /// A request's exclusive use of a session.
-pub(crate) struct Turn {
+pub(crate) struct SessionGuard {
     pub(super) session: Arc<Session>,
     pub(super) content: OwnedMutexGuard<SessionContent>,
 }
 
-impl Turn {
+impl SessionGuard {
     /// The number of bytes of all completed requests.
     pub(crate) fn offset(&self) -> u64 {
         self.session.offset()
@@ -301,8 +301,8 @@ impl Turn {
         matches!(*self.content, SessionContent::Sealed { .. })
     }
 
-    /// Receives a request's body, of `length` bytes if that is known. The bytes only count once [`Turn::commit`] or
-    /// [`Turn::finish`] is called. After an error, the session is as it was before.
+    /// Receives a request's body, of `length` bytes if that is known. The bytes only count once [`SessionGuard::commit`] or
+    /// [`SessionGuard::finish`] is called. After an error, the session is as it was before.
     ///
     /// # Errors
     /// See [`UploadError`].

@@ -71,23 +71,23 @@ async fn is_leaving(node: Data<Node>) -> impl Responder {
 }
 
 async fn scrub(node: Data<Node>) -> impl Responder {
-    Json(node.upkeep.scrub_status())
+    Json(node.maintenance.scrub_status())
 }
 
 async fn start_scrub(node: Data<Node>) -> impl Responder {
-    node.upkeep.scrub().run_now();
+    node.maintenance.scrub().run_now();
     scrub(node).await
 }
 
 async fn collect_orphans(node: Data<Node>) -> impl Responder {
-    match node.upkeep.collect_orphans().await {
+    match node.maintenance.collect_orphans().await {
         Ok(count) => HttpResponse::Ok().insert_header((COUNT_HEADER, count)).finish(),
         Err(error) => blobs::failed(&error),
     }
 }
 
 async fn report_pulls(node: Data<Node>) -> impl Responder {
-    let reported = node.upkeep.pulls().report(&node.consensus).await;
+    let reported = node.maintenance.pulls().report(&node.consensus).await;
     reported.map(|()| HttpResponse::Ok().finish()).map_err(|error| HttpError::unavailable(error.to_string()))
 }
 
@@ -100,16 +100,16 @@ async fn report(node: Data<Node>) -> impl Responder {
 }
 
 async fn reporters(node: Data<Node>) -> impl Responder {
-    Json(node.upkeep.reporters().heard())
+    Json(node.maintenance.reporters().heard())
 }
 
 async fn contacts(node: Data<Node>) -> impl Responder {
-    Json(node.upkeep.contacts().known())
+    Json(node.maintenance.contacts().known())
 }
 
 async fn worker_failures(node: Data<Node>) -> impl Responder {
     let mut failures = node.hooks.supervisor().failures();
-    failures.extend(node.follows.supervisor().failures());
+    failures.extend(node.second_sites.supervisor().failures());
     Json(failures)
 }
 

@@ -7,7 +7,7 @@ use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 
 use super::attached_file::AttachedFile;
-use super::outline::Layout;
+use super::outline::ImageManifests;
 use super::search::{Search, SearchResult, Wanted};
 use super::summary::platform_name;
 use super::{Examiner, Unread};
@@ -63,7 +63,7 @@ impl Examiner {
             if layout.as_ref().is_some_and(|layout| layout.is_cut) {
                 result.note::<()>(Err(Unread("it has too many platforms".to_owned())));
             }
-            layout.unwrap_or_else(|| Layout { platforms: vec![(*digest, None)], ..Layout::default() })
+            layout.unwrap_or_else(|| ImageManifests { platforms: vec![(*digest, None)], ..ImageManifests::default() })
         };
         let own = layout_of(&image, &mut result);
         let containers = repository.map(|repository| {
@@ -76,7 +76,7 @@ impl Examiner {
         // BuildKit's attestations and their images, with the signers of the indexes that say so.
         let mut built = BTreeMap::<(Digest, Digest), Vec<String>>::new();
         for index in containers.iter().chain(&own.indexes) {
-            let Layout { platforms, attestations, .. } = layout_of(index, &mut result);
+            let ImageManifests { platforms, attestations, .. } = layout_of(index, &mut result);
             for repository in &repositories {
                 Search::new(self, (repository, *index), wanted, platforms.len(), &mut result).run();
             }
@@ -123,7 +123,7 @@ impl Examiner {
     }
 }
 
-fn place_by_subject(file: AttachedFile, image: &Layout) -> PlacedFile {
+fn place_by_subject(file: AttachedFile, image: &ImageManifests) -> PlacedFile {
     let subject = Vec::from_iter(image.platforms.iter().filter(|(part, _)| *part == file.subject).cloned());
     place(file, &subject)
 }

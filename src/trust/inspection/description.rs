@@ -156,7 +156,7 @@ impl Examiner {
             let refusal = self.shared.oci.block_refusal(&part)?;
             let of_part = |refusal| if part == digest { refusal } else { format!("{refusal} (one of its platforms)") };
             blocked = blocked.or(refusal.map(of_part));
-            let noted_ms = self.shared.upkeep.pulls().has(name, &part).then(|| self.shared.consensus.now_ms());
+            let noted_ms = self.shared.maintenance.pulls().has(name, &part).then(|| self.shared.consensus.now_ms());
             pulled_ms = pulled_ms.max(noted_ms).max(registry.pulled_ms(name, &part)?);
         }
         let (tagged, stored) =

@@ -35,7 +35,7 @@ use crate::documents::access::Permission;
 use crate::documents::signer::Signer;
 use crate::http::error::{HttpError, blocking_in_turn};
 use crate::http::memory::Budget;
-use crate::registry::maintenance::Upkeep;
+use crate::registry::maintenance::Maintenance;
 use crate::registry::oci::Oci;
 use crate::registry::view::View;
 use crate::trust::scans::{Question, ReportSummary, Tables};
@@ -64,20 +64,20 @@ const OTHERS_MAX: u64 = 8 << 20;
 const VERIFIED_MAX: usize = 20_000;
 
 /// How long a request about one image may read files.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(12);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How much longer it may take for what is in memory.
 const EXTRA_TIME: Duration = Duration::from_secs(2);
 
 /// How long a request may read files.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct ReadTimeouts {
     pub(crate) all: Duration,
     /// For older reports that have never been read. It is shorter, so that those of one image leave time for the newest of others.
     pub(crate) older: Duration,
 }
 
-impl From<Duration> for Patience {
+impl From<Duration> for ReadTimeouts {
     fn from(all: Duration) -> Self {
         Self { all, older: all / 2 }
     }
@@ -93,7 +93,7 @@ pub(crate) struct Inspector(Arc<InspectorInner>);
 struct InspectorInner {
     consensus: Consensus,
     oci: Arc<Oci>,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     memory: Budget,
     /// One permit for each request that may wait for another.
     waiting: Arc<Semaphore>,
@@ -110,11 +110,11 @@ struct InspectorInner {
 }
 
 impl Inspector {
-    pub(crate) fn new(consensus: Consensus, oci: Arc<Oci>, upkeep: Upkeep) -> Self {
+    pub(crate) fn new(consensus: Consensus, oci: Arc<Oci>, maintenance: Maintenance) -> Self {
         Self(Arc::new(InspectorInner {
             consensus,
             oci,
-            upkeep,
+            maintenance,
             memory: Budget::new(READING_MAX),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             older_files: OlderFiles::default(),
@@ -128,7 +128,7 @@ impl Inspector {
         }))
     }
 
-    /// Runs `work` on a blocking thread, with what a client may see. Files that cannot be read within `patience` count as
+    /// Runs `work` on a blocking thread, with what a client may see. Files that cannot be read within `timeouts` count as
     /// unknown. What was read is remembered, so the next request gets further.
     ///
     /// # Errors
@@ -136,27 +136,27 @@ impl Inspector {
     pub(crate) async fn examine<T: Send + 'static>(
         &self,
         view: &View,
-        patience: impl Into<Patience>,
+        timeouts: impl Into<ReadTimeouts>,
         work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        self.examine_for(Some(view.clone()), patience.into(), work).await
+        self.examine_for(Some(view.clone()), timeouts.into(), work).await
     }
 
     async fn examine_for<T: Send + 'static>(
         &self,
         view: Option<View>,
-        patience: Patience,
+        timeouts: ReadTimeouts,
         work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
         let (shared, runtime) = (self.0.clone(), Handle::current());
         let turn = fairness::turn().await?;
         let examined = blocking_in_turn(None, move || {
-            let signers = shared.upkeep.documents().signers(shared.consensus.registry())?;
+            let signers = shared.maintenance.documents().signers(shared.consensus.registry())?;
             let signers_hash =
                 shared.hasher.hash_one(Vec::from_iter(signers.iter().map(|it| (&it.name, it.fingerprint()))));
             let began = Instant::now();
-            let waiter = Waiter::new(turn, shared.waiting.clone(), began + patience.all);
-            let older_deadline = began + patience.older;
+            let waiter = Waiter::new(turn, shared.waiting.clone(), began + timeouts.all);
+            let older_deadline = began + timeouts.older;
             let examiner = Examiner { shared, view, signers, signers_hash, runtime, waiter, older_deadline };
             // The turn ends when the result has been taken, so that results cannot pile up.
             Ok::<_, HttpError>((work(&examiner)?, examiner.waiter))

@@ -23,7 +23,7 @@ use crate::registry::maintenance::RETENTION_ACTOR;
 
 /// How often the leader looks for old scans, and how long one search may read reports.
 const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
-const PATIENCE: Duration = Duration::from_secs(45);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How long to wait until this node has applied a deletion.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ impl Inspector {
     /// Starts the task that deletes old scans.
     pub(crate) fn start(&self, tasks: &Tasks) {
         tasks.every_within("old scans", LOOK_EVERY, LONG_ROUND, self, |this| async move {
-            if this.0.upkeep.is_due_to_retain().await? {
+            if this.0.maintenance.is_due_to_retain().await? {
                 let deleted = this.delete_old_scans().await?;
                 if deleted > 0 {
                     tracing::info!(deleted, "deleted scans that no rule keeps");
@@ -64,12 +64,12 @@ impl Inspector {
     pub(crate) async fn old_scans(&self, rules: Option<Arc<RetentionRules>>) -> Result<OldScans, HttpError> {
         let rules = match rules {
             Some(rules) => rules,
-            None => self.0.upkeep.current_rules().await?.content,
+            None => self.0.maintenance.current_rules().await?.content,
         };
         if !rules.limits_scans() {
             return Ok(OldScans::default());
         }
-        self.examine_for(None, PATIENCE.into(), move |examiner| Ok(examiner.old_scans(&rules)?)).await
+        self.examine_for(None, SEARCH_TIMEOUT.into(), move |examiner| Ok(examiner.old_scans(&rules)?)).await
     }
 
     /// Deletes the scans that the rules in force do not keep, unless these change in the meantime. Returns how many.
@@ -77,7 +77,7 @@ impl Inspector {
     /// # Errors
     /// There is no quorum.
     pub(crate) async fn delete_old_scans(&self) -> Result<u64, HttpError> {
-        let (consensus, rules) = (&self.0.consensus, self.0.upkeep.current_rules().await?);
+        let (consensus, rules) = (&self.0.consensus, self.0.maintenance.current_rules().await?);
         let blocks_revision = consensus.registry().kind_revision(DocumentKind::Block)?;
         let mut deleted = 0;
         for (repository, digest) in self.old_scans(Some(rules.content)).await?.manifests {

@@ -42,7 +42,7 @@ enum Entry {
 
 /// The manifests of an image.
 #[derive(Debug, Default)]
-pub(super) struct Layout {
+pub(super) struct ImageManifests {
     pub(super) indexes: Vec<Digest>,
     /// The manifests that are not indexes, whether or not they are here.
     pub(super) platforms: Vec<(Digest, Option<Platform>)>,
@@ -82,8 +82,8 @@ impl Examiner {
         read(digest).into_iter().chain(first).collect()
     }
 
-    pub(super) fn layout(&self, repository: &RepositoryName, image: &Digest) -> Result<Layout, Unread> {
-        let (mut layout, mut descent) = (Layout::default(), Descent::new([*image]));
+    pub(super) fn layout(&self, repository: &RepositoryName, image: &Digest) -> Result<ImageManifests, Unread> {
+        let (mut layout, mut descent) = (ImageManifests::default(), Descent::new([*image]));
         while let Some(digest) = descent.next() {
             let outline = self.outline(repository, &digest)?.unwrap_or_default();
             if outline.entries.is_empty() {
@@ -93,7 +93,7 @@ impl Examiner {
             layout.indexes.push(digest);
             for entry in &outline.entries {
                 if layout.platforms.len() + layout.attestations.len() + descent.added() >= MANIFESTS_MAX {
-                    return Ok(Layout { is_cut: true, ..layout });
+                    return Ok(ImageManifests { is_cut: true, ..layout });
                 }
                 match entry {
                     Entry::Index(inner) => descent.add([*inner]),

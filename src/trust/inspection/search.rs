@@ -66,7 +66,7 @@ impl SearchResult {
 
 /// What has been found under one label.
 #[derive(Default)]
-struct Tally {
+struct LabelCounts {
     /// When the verified ones were made.
     verified_ms: Vec<u64>,
     unverified: usize,
@@ -80,7 +80,7 @@ pub(super) struct Search<'a> {
     wanted: Wanted,
     /// How many verified and unverified ones of each kind are enough.
     enough: [usize; 2],
-    tallies: HashMap<Label, Tally>,
+    tallies: HashMap<Label, LabelCounts>,
     found: Vec<AttachedFile>,
     unverified: usize,
     postponed: Vec<Postponed>,

@@ -53,16 +53,16 @@ mod tests {
     use super::super::Unread;
     use super::super::memo::Memo;
     use super::*;
-    use crate::access::fairness::{Claimant, Holder, Shares};
+    use crate::access::fairness::{Holder, PoolClient, Pools};
 
-    fn waiter(turn: Option<Turn>, places: usize, patience: Duration) -> Waiter {
-        Waiter::new(turn, Arc::new(Semaphore::new(places)), Instant::now() + patience)
+    fn waiter(turn: Option<Turn>, places: usize, timeouts: Duration) -> Waiter {
+        Waiter::new(turn, Arc::new(Semaphore::new(places)), Instant::now() + timeouts)
     }
 
     #[tokio::test]
     async fn a_request_waits_for_another_without_its_turn_and_only_until_its_own_deadline() {
         const LONG: Duration = Duration::from_secs(600);
-        let client = Claimant { holder: Holder::Account("alice".into()), turns: Some(Shares::new().lists) };
+        let client = PoolClient { holder: Holder::Account("alice".into()), turns: Some(Pools::new().lists) };
         let mut turns = Vec::new();
         let next_turn = loop {
             let mut asked = Box::pin(client.turn());

@@ -18,15 +18,15 @@ const RECENT: Duration = Duration::from_secs(3600);
 const SUMS: &str = "sums";
 
 #[derive(Debug)]
-pub(super) struct Layout {
+pub(super) struct BlobPaths {
     blobs: PathBuf,
     staging: PathBuf,
     damaged: PathBuf,
 }
 
-impl Layout {
+impl BlobPaths {
     pub(super) fn prepare(dir: &Path) -> Result<Self, StorageError> {
-        let layout = Layout { blobs: dir.join("blobs"), staging: dir.join("staging"), damaged: dir.join("damaged") };
+        let layout = BlobPaths { blobs: dir.join("blobs"), staging: dir.join("staging"), damaged: dir.join("damaged") };
         for algorithm in Algorithm::ALL {
             layout.prepare_algorithm(algorithm)?;
         }

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use crate::digest::Digest;
 use crate::durable_file;
 use crate::error::StorageError;
-use layout::Layout;
+use layout::BlobPaths;
 use room::Room;
 use staging::Purpose;
 pub use staging::{SealError, Staging};
@@ -39,7 +39,7 @@ pub struct BlobStore {
 
 #[derive(Debug)]
 struct BlobStoreInner {
-    layout: Layout,
+    layout: BlobPaths,
     room: Room,
     /// Digests whose file has its final name, but whose directory is not synced yet, with the number of seals in
     /// progress. Until then, they count as missing: a node must never claim to have a blob that a power cut may remove.
@@ -71,7 +71,7 @@ impl BlobStore {
     /// # Errors
     /// `Io`.
     pub fn open(dir: &Path, min_free: u64) -> Result<Self, StorageError> {
-        let layout = Layout::prepare(dir)?;
+        let layout = BlobPaths::prepare(dir)?;
         let room = Room::new(dir.to_path_buf(), min_free);
         let (unsynced, unreadable, naming) = (Mutex::default(), Mutex::default(), Mutex::default());
         Ok(BlobStore { inner: Arc::new(BlobStoreInner { layout, room, unsynced, unreadable, naming }) })

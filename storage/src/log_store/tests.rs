@@ -143,9 +143,9 @@ fn truncate_and_purge_keep_the_middle() {
     assert_eq!(indexes(&log), (2991..3010).collect::<Vec<_>>());
     assert_eq!(log.get_meta(LogMeta::Purged).unwrap().as_deref(), Some(&b"purged"[..]));
     let kept = (2991..3010).map(|index| payload(index).len() as u64).sum::<u64>();
-    let patience = std::time::Instant::now();
+    let max_wait = std::time::Instant::now();
     while log.size_bytes() != kept {
-        assert!(patience.elapsed() < Duration::from_secs(20), "{} bytes are left of {kept}", log.size_bytes());
+        assert!(max_wait.elapsed() < Duration::from_secs(20), "{} bytes are left of {kept}", log.size_bytes());
         std::thread::sleep(Duration::from_millis(5));
     }
     wait(|done| log.truncate_from(0, done)).unwrap();

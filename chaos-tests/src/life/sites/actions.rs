@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::pair::Pair;
 use super::rules::{ONE_LEADER_WITHIN, SiteRule};
-use super::site::{PATIENCE, PairedSite, REPOSITORY, SavedSite};
+use super::site::{PairedSite, REPOSITORY, SavedSite, TIMEOUT};
 use super::step::{PairAction, Release, SiteAction, SiteName, SiteStep, TagAction};
 use crate::client::Way;
 use crate::cluster::Cluster;
@@ -132,9 +132,9 @@ impl Pair {
         report(follower, tag).await?;
         let has_quota = exists(source, "retention/default").await?;
         source.client.apply(RETENTION).await?;
-        let keep_reporting = until_ok(PATIENCE, "retention has run", async || {
+        let keep_reporting = until_ok(TIMEOUT, "retention has run", async || {
             report(follower, tag).await?;
-            tokio::time::sleep(PATIENCE / 300).await;
+            tokio::time::sleep(TIMEOUT / 300).await;
             Err::<String, _>(anyhow::anyhow!("it still runs"))
         });
         tokio::select! {
@@ -226,7 +226,7 @@ impl Pair {
     async fn interrupt_hand_over(&self) -> Result<()> {
         let Some(leader) = self.steady_leader().await? else { return Ok(()) };
         self[leader].entrance.set_cut(true);
-        let pauses = until_ok(PATIENCE, "pushes pause", async || {
+        let pauses = until_ok(TIMEOUT, "pushes pause", async || {
             ensure!(self[leader].role().await?.state == "handing-over");
             Ok(())
         });

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::site::{PATIENCE, PairedSite};
+use super::site::{PairedSite, TIMEOUT};
 use super::step::{Release, SiteName};
 use crate::fixture::add;
 use crate::wait::until_ok;
@@ -78,7 +78,7 @@ impl Pair {
         self.declare(SiteName::B).await?;
         self[SiteName::B].run("follow wait --timeout 30s").await?;
         self.declare(SiteName::A).await?;
-        until_ok(PATIENCE, "A leads, and B follows", async || {
+        until_ok(TIMEOUT, "A leads, and B follows", async || {
             ensure!(self.leader().await? == Some(SiteName::A), "{:?}", self[SiteName::A].role().await?);
             Ok(())
         })

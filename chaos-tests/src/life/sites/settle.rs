@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::pair::Pair;
 use super::rules::{ONE_LEADER_WITHIN, SiteRule};
 use super::step::SiteName;
-use crate::wait::{patiently, until_ok};
+use crate::wait::{until_ok, with_retries};
 
 /// A follower pauses for up to four seconds after a failure, and repair looks for lost blobs every few seconds.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(45);
@@ -29,7 +29,7 @@ impl Pair {
         }
         self.check().await?;
         let mut remedies = Remedies::default();
-        let settled = patiently(CAUGHT_UP_WITHIN, "the sites are equal", async || self.help(&mut remedies).await);
+        let settled = with_retries(CAUGHT_UP_WITHIN, "the sites are equal", async || self.help(&mut remedies).await);
         settled.await.context(SiteRule::CaughtUp)?;
 
         let ended = BTreeSet::from_iter(self.sites.iter().flat_map(|site| site.ended.iter().cloned()));

@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, Options, binary};
 pub(super) const REPOSITORY: &str = "team/app";
 
 /// How long anything may take that has no limit of its own.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The values of `storage_limit` for a site that has room, and for one that has none.
 const ROOMY: &str = "1GiB";
@@ -84,7 +84,7 @@ impl PairedSite {
         let mut command = Command::new(binary()?);
         command.args(words.split(' ')).args(["--url", &self.cluster.node(0).url]).kill_on_drop(true);
         command.env("FLOTILLA_SECRET_FILE", self.cluster.secret_file());
-        let output = tokio::time::timeout(PATIENCE, command.output()).await.context(words.to_owned())??;
+        let output = tokio::time::timeout(TIMEOUT, command.output()).await.context(words.to_owned())??;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         Ok((output.status.code(), said))
     }
@@ -102,7 +102,7 @@ impl PairedSite {
         meanwhile(&self.cluster)?;
         self.cluster.node_mut(0).set_argument("--storage-limit", if self.is_full { FULL } else { ROOMY });
         self.cluster.node(0).restart()?;
-        self.cluster.wait_ready(PATIENCE).await
+        self.cluster.wait_ready(TIMEOUT).await
     }
 
     pub(super) async fn role(&self) -> Result<ShownRole> {

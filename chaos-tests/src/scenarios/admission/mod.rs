@@ -287,8 +287,8 @@ impl Run {
     async fn kills(&self, cluster: &Cluster, size: Size) -> anyhow::Result<u64> {
         for round in 0..size.kills {
             let due = size.reviews * (round + 1) / (size.kills + 1);
-            let patience = Duration::from_secs(60 + 4 * size.reviews / RATE);
-            until_ok(patience, "reviews go on", async || {
+            let max_wait = Duration::from_secs(60 + 4 * size.reviews / RATE);
+            until_ok(max_wait, "reviews go on", async || {
                 let begun = self.begun.load(Ordering::Relaxed);
                 ensure!(begun >= due || self.over.load(Ordering::Relaxed), "{begun} of {due}");
                 Ok(())

@@ -21,7 +21,7 @@ use crate::cluster::{Cluster, Node, Options, Status, binary};
 use crate::fixture::{SOON, add, on_own_cluster};
 use crate::image::sha256;
 use crate::undo::UndoOutput;
-use crate::wait::{patiently, until, until_ok};
+use crate::wait::{until, until_ok, with_retries};
 use crate::workload::random;
 use team::{Harm, Overlap, Team};
 
@@ -222,7 +222,7 @@ impl Administrator<'_> {
         let unused = Bytes::from("unused");
         self.client.apply("kind: settings\ngarbage_grace: 1s\n").await?;
         self.client.push_blob("unused", &unused, Way::Post).await?;
-        patiently(3 * SOON, "an unused blob is collected", async || {
+        with_retries(3 * SOON, "an unused blob is collected", async || {
             self.client.post("/api/v1/gc/run").await?.expect(&[200])?;
             self.client.get(&format!("/v2/unused/blobs/{}", sha256(&unused))).await?.expect(&[404])?;
             Ok(())

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::client::{Client, Pushed, Way};
 use crate::image::{Image, OCI_MANIFEST, descriptor, sha256};
 use crate::signing::BUNDLE;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
@@ -209,13 +209,15 @@ impl Team {
     }
 
     async fn push(&self, client: &Client, reference: &str, image: &Image) -> Result<Pushed> {
-        patiently(RETRY_FOR, "a push", async || Ok(client.push(&self.repository, reference, image, Way::Post).await?))
-            .await
+        with_retries(RETRY_FOR, "a push", async || {
+            Ok(client.push(&self.repository, reference, image, Way::Post).await?)
+        })
+        .await
     }
 
     async fn delete(&self, path: &str) -> Result<()> {
         // An attempt that got no answer may have deleted it.
         let attempt = async || Ok(self.robot.delete(path).await?.expect(&[200, 202, 404])?);
-        patiently(RETRY_FOR, "a deletion", attempt).await.map(drop)
+        with_retries(RETRY_FOR, "a deletion", attempt).await.map(drop)
     }
 }

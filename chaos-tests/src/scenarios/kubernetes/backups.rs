@@ -7,7 +7,7 @@ use super::SOON;
 use super::installation::{CHART, Installation};
 use super::load::Load;
 use crate::scenarios::say;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const CLAIM: &str = "
 apiVersion: v1
@@ -51,7 +51,7 @@ async fn run_job(on: &Installation, name: &str, arguments: Option<&[&str]>) -> a
     }
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec});
     on.create(&job.to_string()).await?;
-    let succeeded = patiently(SOON, "the job succeeds", async || {
+    let succeeded = with_retries(SOON, "the job succeeds", async || {
         let status = &on.get(&format!("/apis/batch/v1/namespaces/flotilla/jobs/{name}")).await?["status"];
         ensure!(status["succeeded"] == 1, "{status}");
         Ok(())

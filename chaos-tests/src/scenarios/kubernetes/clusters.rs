@@ -15,7 +15,7 @@ use crate::kubernetes::Kubernetes;
 use crate::process::Process;
 use crate::scenarios::say;
 use crate::tools;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/reporter.yaml");
 const REPOSITORY: &str = "public/app";
@@ -96,7 +96,7 @@ pub(super) async fn clusters(on: &Installation) -> anyhow::Result<()> {
 
 /// Waits until the registry has a current report of this cluster.
 pub(super) async fn reports(on: &Installation, name: &str) -> anyhow::Result<()> {
-    patiently(SOON, &format!("{name} reports"), async || {
+    with_retries(SOON, &format!("{name} reports"), async || {
         let cluster = listed(on, name).await?;
         ensure!(!cluster.silent && cluster.images > 0, "{cluster:?}");
         Ok(())
@@ -233,7 +233,7 @@ async fn retention_pauses(on: &Installation, login: &Login) -> anyhow::Result<()
 
 async fn has_problem(login: &Login, is_expected: bool) -> anyhow::Result<()> {
     let what = if is_expected { "cluster_silent appears" } else { "cluster_silent disappears" };
-    patiently(SOON, what, async || {
+    with_retries(SOON, what, async || {
         let status = login.client.get("/api/v1/cluster").await?.expect(&[200])?.json();
         let mut problems = status["problems"].as_array().into_iter().flatten();
         ensure!(problems.any(|problem| problem["name"] == "cluster_silent") == is_expected, "{}", status["problems"]);

@@ -13,7 +13,7 @@ use crate::client::{Client, Way};
 use crate::image::{Image, OCI_MANIFEST};
 use crate::machines::Machine;
 use crate::scenarios::say;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const INSTALL_GOAL: Duration = Duration::from_secs(20);
 const RESTART_GOAL: Duration = Duration::from_secs(10);
@@ -58,14 +58,14 @@ pub(super) async fn survives(on: &Installation, login: &Login) -> anyhow::Result
     on.none_restarted().await?;
     ensure!(ready_endpoints(on).await?.contains(&leader), "{leader} is not in the Service");
     machine.power_off().await?;
-    patiently(SOON, "only the dead pod leaves the Service", async || {
+    with_retries(SOON, "only the dead pod leaves the Service", async || {
         let ready = ready_endpoints(on).await?;
         ensure!(ready.len() == 2 && !ready.contains(&leader), "it has {ready:?}");
         Ok(())
     })
     .await?;
     ensure!(on.cluster.is_ready(machine).await?, "the pod only left the Service when its Node was no longer ready");
-    patiently(SOON, "all requests succeed again", async || {
+    with_retries(SOON, "all requests succeed again", async || {
         for _ in 0..IN_A_ROW {
             login.client.get("/v2/").await?.expect(&[200])?;
         }

@@ -12,7 +12,7 @@ use crate::client::{Client, Way};
 use crate::image::Image;
 use crate::machines::Machine;
 use crate::scenarios::say;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 /// How long the API server does not answer.
 const HANGS_FOR: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ pub(super) async fn lose_all_volumes(on: &Installation, login: &Login) -> anyhow
     on.has_no_pods("flotilla").await?;
     on.kubectl(&["delete", "pvc", "--all"]).await?;
     on.kubectl(&["scale", "statefulset/flotilla", "--replicas=3"]).await?;
-    patiently(SOON, "the nodes say why they do not form a cluster", async || {
+    with_retries(SOON, "the nodes say why they do not form a cluster", async || {
         let mut reasons = String::new();
         for pod in on.pods("flotilla").await? {
             reasons += &login.at(&pod["status"]["podIP"])?.get("/readyz").await?.expect(&[503])?.text();
@@ -93,7 +93,7 @@ pub(super) async fn power_cut(on: &Installation) -> anyhow::Result<()> {
     .await?;
     load.end().await?.is_on_every_pod(on, &login).await?;
     // These pods pull at every start. After failures, a kubelet waits for up to five minutes.
-    patiently(3 * SOON, "the other pods run again", async || {
+    with_retries(3 * SOON, "the other pods run again", async || {
         let pods = on.get("/api/v1/namespaces/default/pods").await?;
         let statuses = pods["items"].as_array().into_iter().flatten().map(|pod| &pod["status"]["containerStatuses"][0]);
         let again = statuses.filter(|status| status["restartCount"] != 0 && status["state"]["running"].is_object());

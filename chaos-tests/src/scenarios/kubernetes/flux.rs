@@ -16,7 +16,7 @@ use super::shrinking::only_three_vote;
 use crate::distribution::Distribution;
 use crate::scenarios::say;
 use crate::tools;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 /// How long Flux may take for a release.
 const RELEASED_WITHIN: Duration = Duration::from_secs(200);
@@ -137,7 +137,7 @@ async fn released(on: &Installation, release: &Value) -> anyhow::Result<()> {
 
 /// Waits until the newest version of an object of Flux is ready, and returns its status.
 async fn is_ready(on: &Installation, object: &Value) -> anyhow::Result<Value> {
-    patiently(RELEASED_WITHIN, &format!("the {} is ready", object["kind"]), async || {
+    with_retries(RELEASED_WITHIN, &format!("the {} is ready", object["kind"]), async || {
         let namespace = object["metadata"]["namespace"].as_str().context("no namespace")?;
         let list = on.kubectl_with(&["get", "-n", namespace, "-o=json", "-f", "-"], &object.to_string()).await?;
         let live = serde_json::from_str::<Value>(&list)?["items"][0].take();
@@ -205,7 +205,7 @@ async fn push_chart(on: &Installation, login: &Login, registry: &str, version: &
 }
 
 async fn is_deployed(on: &Installation, version: &str) -> anyhow::Result<()> {
-    patiently(SOON, &format!("version {version} is deployed"), async || {
+    with_retries(SOON, &format!("version {version} is deployed"), async || {
         let deployed = &on.get("/api/v1/namespaces/team/configmaps/app").await?["data"]["version"];
         ensure!(deployed.as_str().is_some_and(|deployed| deployed.starts_with(version)), "{deployed}");
         Ok(())

@@ -13,7 +13,7 @@ use super::SOON;
 use crate::client::{Client, Way, http};
 use crate::cluster::{Status, binary};
 use crate::machines::{Machine, Machines, images, is_ready};
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 /// The chart under test. `FLOTILLA_CHART` names that of a release.
 pub(super) static CHART: LazyLock<String> = LazyLock::new(|| {
@@ -71,7 +71,7 @@ impl Login {
 
     /// Waits for a problem with this name that contains these words.
     pub(super) async fn has_problem(&self, name: &str, words: &str) -> anyhow::Result<()> {
-        patiently(SOON, &format!("the problem {name} mentions {words}"), async || {
+        with_retries(SOON, &format!("the problem {name} mentions {words}"), async || {
             let problems = self.problems(name).await?;
             ensure!(problems.contains(words), "it says {problems:?}");
             Ok(())
@@ -81,7 +81,7 @@ impl Login {
 
     /// Waits until no problem has this name.
     pub(super) async fn has_no_problem(&self, name: &str) -> anyhow::Result<()> {
-        patiently(SOON, &format!("the problem {name} ends"), async || {
+        with_retries(SOON, &format!("the problem {name} ends"), async || {
             let problems = self.problems(name).await?;
             ensure!(problems.is_empty(), "{problems}");
             Ok(())
@@ -166,7 +166,7 @@ impl Installation {
 
     /// Waits for an Event with this reason that contains these words.
     pub(super) async fn has_event(&self, reason: &str, words: &str) -> anyhow::Result<()> {
-        patiently(SOON, &format!("an Event {reason} mentions {words}"), async || {
+        with_retries(SOON, &format!("an Event {reason} mentions {words}"), async || {
             let selector = format!("--field-selector=reason={reason}");
             let messages = self.kubectl(&["get", "events", &selector, "-o=jsonpath={.items[*].message}"]).await?;
             ensure!(messages.contains(words), "they say {messages:?}");
@@ -233,7 +233,7 @@ impl Installation {
         let authority = self.flotilla_in(&format!("{release}-0"), &["ca"]).await?;
         let service = self.get(&format!("/api/v1/namespaces/flotilla/services/{release}")).await?;
         let client = client(release, &authority, &password, &service["spec"]["clusterIP"])?;
-        patiently(SOON, "the Service answers", async || Ok(client.get("/v2/").await?.expect(&[200])?)).await?;
+        with_retries(SOON, "the Service answers", async || Ok(client.get("/v2/").await?.expect(&[200])?)).await?;
         Ok(Login { client, release, authority, password })
     }
 
@@ -254,7 +254,7 @@ impl Installation {
 
     /// Waits until all nodes are up to date and ready.
     pub(super) async fn rolled_out(&self) -> anyhow::Result<()> {
-        patiently(READY_WITHIN, "all pods are up to date and ready", async || {
+        with_retries(READY_WITHIN, "all pods are up to date and ready", async || {
             let set = self.get(&format!("{APPS}/statefulsets/flotilla")).await?;
             let (wanted, status) = (&set["spec"]["replicas"], &set["status"]);
             let is_new = status["observedGeneration"] == set["metadata"]["generation"];
@@ -270,7 +270,7 @@ impl Installation {
 
     /// Waits until `node-setup` is up to date and ready everywhere, and containerd knows the registry.
     pub(super) async fn machines_are_set_up(&self) -> anyhow::Result<()> {
-        patiently(READY_WITHIN, "all machines are set up", async || {
+        with_retries(READY_WITHIN, "all machines are set up", async || {
             let set = self.get(&format!("{APPS}/daemonsets/flotilla-node-setup")).await?;
             let (machines, status) = (self.cluster.all.len(), &set["status"]);
             let is_new = status["observedGeneration"] == set["metadata"]["generation"];
@@ -286,7 +286,7 @@ impl Installation {
 
     /// Waits until no pod has this name in its label.
     pub(super) async fn has_no_pods(&self, name: &str) -> anyhow::Result<()> {
-        patiently(SOON, "all pods are gone", async || {
+        with_retries(SOON, "all pods are gone", async || {
             let left = self.pods(name).await?.len();
             ensure!(left == 0, "{left} of {name} are left");
             Ok(())
@@ -329,7 +329,7 @@ impl Installation {
         });
         let create = ["create", "-n", namespace, "--validate=false", "-o=jsonpath={.metadata.name}", "-f", "-"];
         let name = self.kubectl_with(&create, &pod.to_string()).await?;
-        patiently(SOON, "the pod runs, or its pull fails", async || {
+        with_retries(SOON, "the pod runs, or its pull fails", async || {
             let status = &self.get(&format!("/api/v1/namespaces/{namespace}/pods/{name}")).await?["status"];
             let state = &status["containerStatuses"][0]["state"];
             match state["waiting"]["reason"].as_str() {
@@ -351,7 +351,7 @@ pub(super) async fn printed(arguments: &[&str]) -> anyhow::Result<String> {
 
 /// Waits until this many nodes vote and have all their blobs.
 pub(super) async fn is_healthy(client: &Client, nodes: usize) -> anyhow::Result<Status> {
-    patiently(READY_WITHIN, "the cluster is healthy", async || {
+    with_retries(READY_WITHIN, "the cluster is healthy", async || {
         let status = client.get("/api/v1/cluster").await?.expect(&[200])?;
         let status: Status = serde_json::from_slice(&status.body)?;
         let voters = status.nodes.iter().filter(|member| member.role != "learner").count();

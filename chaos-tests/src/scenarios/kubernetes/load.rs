@@ -12,7 +12,7 @@ use super::installation::{Installation, Login};
 use crate::checkers::{lost_pushes, none_of};
 use crate::client::{Client, Pushed};
 use crate::history::{History, longest_gap};
-use crate::wait::{patiently, until};
+use crate::wait::{until, with_retries};
 use crate::workload::{Pushes, until_served_by};
 
 const WORKERS: usize = 2;
@@ -66,7 +66,7 @@ impl Load {
     /// Waits until pushes succeed that began after this call.
     pub(super) async fn pushes_continue(&self) -> anyhow::Result<()> {
         let began = self.history.now();
-        patiently(SOON, "pushes continue", async || {
+        with_retries(SOON, "pushes continue", async || {
             let pushed = self.history.acknowledged(began, Duration::MAX);
             let count = pushed.iter().filter(|put| put.start >= began).count();
             ensure!(count >= CONTINUED, "only {count} succeeded");

@@ -13,7 +13,7 @@ use crate::distribution::{Distribution, HTPASSWD};
 use crate::machines::{Machine, images};
 use crate::scenarios::say;
 use crate::tools;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const HELPERS: &str = "localhost/helpers:1";
 
@@ -75,7 +75,7 @@ async fn reads_model(on: &Installation, machine: &Machine) -> anyhow::Result<()>
         "spec": {"nodeName": machine.name, "containers": [container], "volumes": [volume]},
     });
     on.create(&pod.to_string()).await?;
-    patiently(SOON, "the pod runs", async || {
+    with_retries(SOON, "the pod runs", async || {
         let status = &on.get("/api/v1/namespaces/flotilla/pods/server").await?["status"];
         status["containerStatuses"][0]["state"]["running"].as_object().map(drop).with_context(|| status.to_string())
     })

@@ -13,7 +13,7 @@ use crate::checkers::none_of;
 use crate::machines::images;
 use crate::scenarios::say;
 use crate::tools;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const ADMISSION: &str = "admission.enabled=true";
 
@@ -186,7 +186,7 @@ pub(super) async fn uninstall(on: &Installation) -> anyhow::Result<()> {
 async fn leaves_nothing(on: &Installation) -> anyhow::Result<()> {
     on.uninstall().await?;
     for machine in &on.cluster.all {
-        patiently(SOON, &format!("nothing is left on {}", machine.name), async || {
+        with_retries(SOON, &format!("nothing is left on {}", machine.name), async || {
             let hosts = machine.file(HOSTS_FILE)?;
             ensure!(!hosts.exists() && !hosts.with_file_name("ca.crt").exists(), "containerd is still configured");
             let config = pod_logins::config_of(machine)?;

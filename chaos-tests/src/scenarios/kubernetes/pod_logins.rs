@@ -11,7 +11,7 @@ use super::installation::{CHART, Installation};
 use crate::client::Way;
 use crate::machines::{Machine, images};
 use crate::scenarios::say;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 /// Where `node-setup` installs the provider unless the kubelet has others.
 pub(super) const PLUGIN: &str = "/etc/kubernetes/credential-provider";
@@ -102,7 +102,7 @@ async fn add_cloud_provider(machine: &Machine) -> anyhow::Result<()> {
 }
 
 async fn has_provider(machine: &Machine, is_wanted: bool) -> anyhow::Result<()> {
-    patiently(SOON, if is_wanted { "the provider is installed" } else { "the provider is removed" }, async || {
+    with_retries(SOON, if is_wanted { "the provider is installed" } else { "the provider is removed" }, async || {
         let config = config_of(machine)?;
         ensure!(config.contains("Audience: flotilla") == is_wanted, "{}: {config}", machine.name);
         Ok(())
@@ -115,7 +115,7 @@ async fn start(on: &Installation, namespace: &str, machine: &Machine) -> anyhow:
     let account = format!("/api/v1/namespaces/{namespace}/serviceaccounts/default");
     if on.get(&account).await.is_err() {
         on.kubectl(&["create", "namespace", namespace]).await?;
-        patiently(SOON, "the namespace is ready", async || on.get(&account).await).await?;
+        with_retries(SOON, "the namespace is ready", async || on.get(&account).await).await?;
     }
     on.run_pod(namespace, machine, "team/app:v1").await
 }
@@ -136,7 +136,7 @@ async fn every_namespace(on: &Installation, machine: &Machine) -> anyhow::Result
     let names = on.kubectl(&["get", "secrets", "--all-namespaces", "--output=name"]).await?;
     let is_ours = |name: &str| name == "secret/flotilla-secret" || name.starts_with("secret/sh.helm.release.");
     ensure!(names.lines().all(is_ours), "{names}");
-    patiently(SOON, "the audit log names the pod's ServiceAccount", async || {
+    with_retries(SOON, "the audit log names the pod's ServiceAccount", async || {
         let audit = on.flotilla(&["audit", "--who", "serviceaccount:new/default"]).await?;
         ensure!(audit.contains("team/app"), "{audit}");
         Ok(())

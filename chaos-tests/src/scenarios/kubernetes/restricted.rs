@@ -9,7 +9,7 @@ use super::{SOON, webhooks};
 use crate::client::Way;
 use crate::image::Image;
 use crate::scenarios::say;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 
@@ -51,7 +51,7 @@ pub(super) async fn restricted(on: &Installation) -> anyhow::Result<()> {
     on.helm(&["test", "flotilla"]).await?;
     on.run_pod("default", &on.cluster.all[1], "public/app:v1").await?.map_err(anyhow::Error::msg)?;
     on.helm(&["uninstall", "flotilla"]).await?;
-    patiently(SOON, "the machines are cleaned up", async || {
+    with_retries(SOON, "the machines are cleaned up", async || {
         for machine in &on.cluster.all {
             ensure!(!machine.file(HOSTS_FILE)?.exists(), "{} is still configured", machine.name);
         }

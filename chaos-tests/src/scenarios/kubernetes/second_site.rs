@@ -8,7 +8,7 @@ use super::installation::{Installation, Login};
 use super::load::Load;
 use super::robots::Robot;
 use crate::scenarios::say;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 /// Installs or upgrades a site. Both get the same accounts from Git.
 async fn release(on: &Installation, name: &str, robot: &Robot, source: Option<&Login>) -> anyhow::Result<()> {
@@ -32,7 +32,7 @@ fn follow(source: &Login) -> Value {
 }
 
 async fn has_state(on: &Installation, site: &str, wanted: &str) -> anyhow::Result<()> {
-    patiently(SOON, &format!("{site} is {wanted}"), async || {
+    with_retries(SOON, &format!("{site} is {wanted}"), async || {
         let said = on.flotilla_in(&format!("{site}-0"), &["follow", "status", "--json"]).await?;
         let status: Value = serde_json::from_str(&said)?;
         ensure!(status["follows"][0]["state"] == wanted, "{status}");

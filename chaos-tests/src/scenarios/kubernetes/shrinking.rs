@@ -12,7 +12,7 @@ use crate::client::{Client, Way};
 use crate::cluster::Status;
 use crate::image::Image;
 use crate::scenarios::say;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 /// How long nodes may take to join, or to be removed.
 const CHANGED_WITHIN: Duration = Duration::from_secs(400);
@@ -34,13 +34,13 @@ async fn status(client: &Client) -> anyhow::Result<Status> {
 
 /// Waits until the surplus pods have ended. By then, only the first three nodes may vote.
 pub(super) async fn only_three_vote(on: &Installation, login: &Login) -> anyhow::Result<()> {
-    patiently(CHANGED_WITHIN, "the surplus pods end", async || {
+    with_retries(CHANGED_WITHIN, "the surplus pods end", async || {
         let pods = on.pods("flotilla").await?.len();
         ensure!(pods == 3, "there are {pods}");
         Ok(())
     })
     .await?;
-    let nodes = patiently(SOON, "a node answers", async || status(&login.client).await).await?.nodes;
+    let nodes = with_retries(SOON, "a node answers", async || status(&login.client).await).await?.nodes;
     let voters = Vec::from_iter(nodes.iter().filter(|node| node.role != "learner").map(|node| node.name.as_str()));
     ensure!(voters == ["flotilla-0", "flotilla-1", "flotilla-2"], "the voters are {voters:?}");
     Ok(())
@@ -95,7 +95,7 @@ async fn mistakes(on: &Installation, login: &Login) -> anyhow::Result<()> {
     let before = ids(is_healthy(&login.client, 5).await?);
     for replicas in [1, 0] {
         on.kubectl(&["scale", "statefulset/flotilla", &format!("--replicas={replicas}")]).await?;
-        patiently(CHANGED_WITHIN, "the pods end", async || {
+        with_retries(CHANGED_WITHIN, "the pods end", async || {
             ensure!(on.pods("flotilla").await?.len() == replicas);
             Ok(())
         })
@@ -116,7 +116,7 @@ async fn only_copy(on: &Installation, login: &Login) -> anyhow::Result<()> {
     // For blobs that are pushed later, a rule only takes effect within ten minutes.
     login.client.apply("kind: settings\nreplicas: [{repositories: 'single/**', replicas: 1}]").await?;
     is_healthy(&login.client, 5).await?;
-    patiently(SOON, "each blob is only where it belongs", async || {
+    with_retries(SOON, "each blob is only where it belongs", async || {
         let status = login.client.get("/api/v1/cluster").await?.expect(&[200])?.json();
         let mut blobs = status["nodes"].as_array().context("no nodes")?.iter().map(|node| &node["blobs"]);
         ensure!(blobs.all(|blobs| blobs["surplus"] == 0 && blobs["missing"] == 0), "{status}");

@@ -7,7 +7,7 @@ use super::SOON;
 use super::installation::{Installation, Login, REGISTRY};
 use crate::client::{Client, Method, Reply, Way};
 use crate::image::Image;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const POLICY: &str = "
 kind: policy
@@ -38,7 +38,7 @@ pub(super) async fn enforce(on: &Installation, login: &Login) -> anyhow::Result<
 /// Only a denial proves it: if a webhook fails, the pod is admitted.
 pub(super) async fn are_trusted(on: &Installation) -> anyhow::Result<()> {
     let api = on.cluster.kubernetes.client();
-    patiently(SOON, "the webhooks are trusted", async || {
+    with_retries(SOON, "the webhooks are trusted", async || {
         let configuration = on.get(&format!("{CONFIGURATIONS}/flotilla")).await?;
         let mut webhooks = configuration["webhooks"].as_array().into_iter().flatten();
         ensure!(webhooks.all(|webhook| webhook["clientConfig"]["caBundle"].is_string()), "no caBundle");
@@ -76,7 +76,7 @@ pub(super) async fn survive_a_lost_call(on: &Installation) -> anyhow::Result<()>
     };
     set_path("/nowhere").await?;
     // Until the API server has the new configuration, either call may be the first to deny.
-    patiently(SOON, "only the second call denies", async || {
+    with_retries(SOON, "only the second call denies", async || {
         for _ in 0..DENIALS_IN_A_ROW {
             let said = create_pod(&api, "bad").await?.text();
             ensure!(said.contains("second.judge.flotilla.dev"), "{said}");
@@ -107,7 +107,7 @@ pub(super) async fn are_kept_but_not_recreated(on: &Installation) -> anyhow::Res
     }
     // The leader restores this, so it has looked at everything since the last deletion.
     on.kubectl(&["patch", "configmap", "flotilla-cluster", "-p", r#"{"data": {"ca.crt": "none"}}"#]).await?;
-    patiently(SOON, "the authority is in the ConfigMap again", async || {
+    with_retries(SOON, "the authority is in the ConfigMap again", async || {
         let map = on.get("/api/v1/namespaces/flotilla/configmaps/flotilla-cluster").await?;
         ensure!(map["data"]["ca.crt"] != "none", "{map}");
         Ok(())

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use super::SitePair;
-use super::position::{PATIENCE, caught_up};
+use super::position::{TIMEOUT, caught_up};
 use super::promise::PromiseWatch;
 use super::releases::ReleaseStream;
 use crate::cluster::Cluster;
 use crate::scenarios::MIB;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 /// The size of a large blob, and how much of it has crossed the link when the fault begins.
 const BLOB_BYTES: u64 = 16 * MIB;
@@ -53,7 +53,7 @@ pub(super) async fn inject(
         let (fault, name) = FAULTS[number % FAULTS.len()];
         let (sent_before, content_before) = (sites.link.sent_bytes()?, releases.content_bytes());
         let large = releases.push_large(number as u64, BLOB_BYTES).await?;
-        let crossed = patiently(PATIENCE, "half of a blob crosses the link", async || {
+        let crossed = with_retries(TIMEOUT, "half of a blob crosses the link", async || {
             let crossed = sites.link.sent_bytes()? - sent_before;
             ensure!(crossed >= FAULT_AT_BYTES, "only {crossed} bytes have");
             Ok(crossed)
@@ -101,5 +101,5 @@ async fn replace_leader(cluster: &Cluster) -> Result<()> {
     leader.kill();
     cluster.leader().await?;
     leader.restart()?;
-    cluster.wait_ready(PATIENCE).await
+    cluster.wait_ready(TIMEOUT).await
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use super::position::{PATIENCE, SiteTags};
+use super::position::{SiteTags, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::tools;
 
@@ -73,7 +73,7 @@ impl OutsideJudges {
         command.env_clear().env("HOME", folder).env("COSIGN_PASSWORD", "only a test");
         command.env("TUF_MIRROR", format!("file://{}", folder.display()));
         let line = format!("{} {arguments}", program.display());
-        let output = tokio::time::timeout(PATIENCE, command.output()).await.context(line.clone())??;
+        let output = tokio::time::timeout(TIMEOUT, command.output()).await.context(line.clone())??;
         ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8(output.stdout)?)
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
-use super::position::{FOLLOWED, PATIENCE};
+use super::position::{FOLLOWED, TIMEOUT};
 use crate::cluster::{Cluster, Node, Options, binary};
 use crate::namespaces::run;
 
@@ -83,7 +83,7 @@ impl LinkEnd {
             node.set_program(&script);
             node.restart()?;
         }
-        cluster.judged(cluster.wait_ready(PATIENCE).await)?;
+        cluster.judged(cluster.wait_ready(TIMEOUT).await)?;
         Ok(cluster)
     }
 

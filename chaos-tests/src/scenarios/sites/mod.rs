@@ -22,7 +22,7 @@ use crate::wait::until_ok;
 use crate::workload::random;
 use judges::OutsideJudges;
 use link::{LinkEnd, SlowLink};
-use position::{PATIENCE, caught_up, differences, reaches_state, tags_at};
+use position::{TIMEOUT, caught_up, differences, reaches_state, tags_at};
 use promise::PromiseWatch;
 use releases::ReleaseStream;
 
@@ -97,7 +97,7 @@ async fn slowest_arrival(sites: &SitePair, seed: u64) -> Result<Duration> {
         let pushed = a.push("prod/idle", &format!("v{number}"), &Image::mixed(&mut random), Way::Post).await?;
         let began = Instant::now();
         let served = async || Ok(b.pull_manifest(&pushed.repository, &pushed.tag, &pushed.digest).await?);
-        until_ok(PATIENCE, "a small push arrives", served).await?;
+        until_ok(TIMEOUT, "a small push arrives", served).await?;
         times.push(began.elapsed());
         b.verify(&pushed).await?;
     }

@@ -7,13 +7,13 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
 use crate::client::Client;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 /// The repositories that are followed.
 pub(super) const FOLLOWED: &str = "prod/**";
 
 /// How long anything may take that has no limit of its own.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Digests by repository and tag.
 pub(super) type SiteTags = BTreeMap<(String, String), String>;
@@ -32,7 +32,7 @@ pub(super) async fn reported(site: &Client) -> Result<ReportedPosition> {
 }
 
 pub(super) async fn reaches_state(site: &Client, state: &str) -> Result<()> {
-    patiently(PATIENCE, &format!("the site is {state}"), async || {
+    with_retries(TIMEOUT, &format!("the site is {state}"), async || {
         let position = reported(site).await?;
         ensure!(position.state == state, "{position:?}");
         Ok(())
@@ -42,12 +42,12 @@ pub(super) async fn reaches_state(site: &Client, state: &str) -> Result<()> {
 
 /// Waits until the follower has all that the source has now. Returns that revision.
 pub(super) async fn caught_up(source: &Client, follower: &Client) -> Result<u64> {
-    let revision = patiently(PATIENCE, "the source names its revision", async || {
+    let revision = with_retries(TIMEOUT, "the source names its revision", async || {
         let response = source.get("/api/v1/images?repository=none").await?.expect(&[200])?;
         response.json()["revision"].as_u64().context("a revision")
     })
     .await?;
-    patiently(PATIENCE, &format!("the follower reaches revision {revision}"), async || {
+    with_retries(TIMEOUT, &format!("the follower reaches revision {revision}"), async || {
         let position = reported(follower).await?;
         ensure!(position.revision >= Some(revision), "{position:?}");
         Ok(revision)

@@ -9,11 +9,11 @@ use serde_json::Value;
 
 use super::SitePair;
 use super::judges::{BLOCKED, SIGNED};
-use super::position::{PATIENCE, differences, reported, tags_at};
+use super::position::{TIMEOUT, differences, reported, tags_at};
 use crate::checkers::none_of;
 use crate::client::{Client, Outcome, RequestError};
 use crate::fixture::each;
-use crate::wait::{patiently, until};
+use crate::wait::{until, with_retries};
 
 const PACE: Duration = Duration::from_millis(100);
 
@@ -61,7 +61,7 @@ impl PromiseWatch {
     pub(super) async fn sees_progress(&self) -> Result<()> {
         let count = || self.compared.borrow().len();
         let wanted = count() + ENOUGH;
-        until(PATIENCE, "further revisions are compared", async || (count() >= wanted).then_some(())).await
+        until(TIMEOUT, "further revisions are compared", async || (count() >= wanted).then_some(())).await
     }
 
     async fn compare_tags(&self) -> Result<()> {
@@ -82,7 +82,7 @@ impl PromiseWatch {
         let after = reported(node).await?;
         let Some(revision) = before.revision.filter(|_| before.revision == after.revision) else { return Ok(None) };
         let listing = async || tags_at(&self.source, Some(revision)).await;
-        let expected = patiently(PATIENCE, "the source lists its tags", listing).await?;
+        let expected = with_retries(TIMEOUT, "the source lists its tags", listing).await?;
         none_of(&format!("tag that differs at revision {revision}"), &differences(&expected, &found))?;
         Ok(Some(revision))
     }

@@ -9,12 +9,12 @@ use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use super::judges::{BLOCKED, OutsideJudges, SIGNED};
-use super::position::PATIENCE;
+use super::position::TIMEOUT;
 use crate::client::{Client, Method, Pushed, Way};
 use crate::cluster::Cluster;
 use crate::fixture::flotilla;
 use crate::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
-use crate::wait::patiently;
+use crate::wait::with_retries;
 use crate::workload::random;
 
 const APP: &str = "prod/app";
@@ -151,7 +151,7 @@ impl<'a> ReleaseStream<'a> {
 }
 
 async fn change<T>(what: &str, attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let result = patiently(PATIENCE, what, attempt).await?;
+    let result = with_retries(TIMEOUT, what, attempt).await?;
     tokio::time::sleep(PACE).await;
     Ok(result)
 }

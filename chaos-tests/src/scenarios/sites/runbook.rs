@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 use tokio::process::Command;
 
-use super::position::{FOLLOWED, PATIENCE, caught_up, differences, reaches_state, reported, tags_at};
+use super::position::{FOLLOWED, TIMEOUT, caught_up, differences, reaches_state, reported, tags_at};
 use crate::checkers::none_of;
 use crate::client::{Client, Pushed, RequestError, Way};
 use crate::cluster::{Cluster, Options, binary};
@@ -99,7 +99,7 @@ impl<'a> RunbookReader<'a> {
         self.shell(&format!("unset FLOTILLA_USER; flotilla apply -f follow-site-a.yaml --url $B {secret}")).await?;
         let administrator = self.b.administrator(&self.password);
         self.shell(&format!("unset FLOTILLA_USER; flotilla follow wait --url $B {secret}")).await?;
-        until_ok(PATIENCE, "the accounts of A work at B", async || {
+        until_ok(TIMEOUT, "the accounts of A work at B", async || {
             administrator.verify(&first).await?;
             Ok(self.b.client.verify(&first).await?)
         })
@@ -232,7 +232,7 @@ impl<'a> RunbookReader<'a> {
         command.env("PATH", format!("{}:{}", self.folder.display(), env::var("PATH")?)).env("HOME", self.folder);
         command.env("A", &self.a.cluster.node(0).url).env("B", &self.b.cluster.node(0).url);
         command.env("FLOTILLA_USER", format!("alice:{}", self.password));
-        let output = tokio::time::timeout(PATIENCE, command.output()).await.context(line.to_owned())??;
+        let output = tokio::time::timeout(TIMEOUT, command.output()).await.context(line.to_owned())??;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         println!("$ {line}\n{text}");
         ensure!(output.status.success(), "{line}: {text}");
@@ -277,7 +277,7 @@ impl RunbookSite<'_> {
 
     async fn restart(&self) -> Result<()> {
         self.cluster.node(0).restart()?;
-        self.cluster.wait_ready(PATIENCE).await
+        self.cluster.wait_ready(TIMEOUT).await
     }
 }
 

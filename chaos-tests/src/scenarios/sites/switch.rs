@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 
 use super::SitePair;
-use super::position::{PATIENCE, caught_up, differences, reaches_state, tags_at};
+use super::position::{TIMEOUT, caught_up, differences, reaches_state, tags_at};
 use crate::checkers::none_of;
 use crate::client::{Client, Pushed, Way};
 use crate::cluster::Cluster;
@@ -74,7 +74,7 @@ impl SwitchLoad {
 
     async fn continues(&self) -> Result<()> {
         let since = self.history.now();
-        until(PATIENCE, "pushes continue", async || (self.acknowledged(since).len() >= PUSHES).then_some(())).await
+        until(TIMEOUT, "pushes continue", async || (self.acknowledged(since).len() >= PUSHES).then_some(())).await
     }
 
     fn acknowledged(&self, since: Duration) -> Vec<Operation> {

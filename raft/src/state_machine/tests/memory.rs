@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::preconditions::assert_unchanged;
 use crate::answer::Answer;
 use crate::command::{Command, Proposal};
-use crate::state_machine::{Layout, Reader, Requests, State, apply, decide, load_rules};
+use crate::state_machine::{ClusterLayout, Reader, Requests, State, apply, decide, load_rules};
 use crate::wire::{self, Kind};
 
 #[derive(Default)]
@@ -46,8 +46,14 @@ impl Memory {
         let members = BTreeSet::from([1, 2, 3]);
         let rules = load_rules(self).expect("sound rows").into();
         let mut requests = std::mem::take(&mut self.requests);
-        let mut state =
-            State::new(self, members, self.time_ms, rules, Layout::load(self).expect("a sound row"), &mut requests);
+        let mut state = State::new(
+            self,
+            members,
+            self.time_ms,
+            rules,
+            ClusterLayout::load(self).expect("a sound row"),
+            &mut requests,
+        );
         let mut answers = Vec::new();
         let mut index = self.index;
         for proposal in proposals {
@@ -73,7 +79,7 @@ impl Memory {
     /// Decides a refused proposal again, without the bookkeeping of requests and history, and checks that it changes nothing.
     fn check_refusal(&self, proposal: &Proposal, requests: &mut Requests) {
         let rules = load_rules(self).expect("sound rows").into();
-        let layout = Layout::load(self).expect("a sound row");
+        let layout = ClusterLayout::load(self).expect("a sound row");
         let mut state = State::new(self, BTreeSet::from([1, 2, 3]), self.time_ms, rules, layout, requests);
         state.set_index(self.index + 1);
         state.begin(proposal);

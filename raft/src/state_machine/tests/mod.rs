@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::documents::{BLOCKS_MAX, DOCUMENTS_MAX, VERSIONS_MAX};
 use super::journal::{CHANGES, REQUESTS, envelopes};
-use super::{Layout, Reader, Requests, State, apply, keys};
+use super::{ClusterLayout, Reader, Requests, State, apply, keys};
 use crate::answer::{Answer, Outcome, Refusal};
 use crate::command::{Body, Command, INLINE_BODY_MAX, Proposal};
 use crate::cursor::Place;
@@ -35,11 +35,11 @@ fn blocked_manifests_are_kept() {
 
 #[test]
 fn a_cursor_begins_and_ends_with_its_hook_and_never_moves_back() {
-    use crate::{Cursor, Gap};
+    use crate::{Cursor, RevisionGap};
     let (mut memory, document) = (Memory::default(), "hook/a".parse::<crate::DocumentName>().expect("a name"));
     let to = |cursor| Command::MoveCursor { document: document.clone(), cursor };
     let at = |revision| Cursor::at(Place::after(revision));
-    let with_gap = |revision| Cursor { gap: Some(Gap { first: 3, last: 4, time_ms: 5 }), ..at(revision) };
+    let with_gap = |revision| Cursor { gap: Some(RevisionGap { first: 3, last: 4, time_ms: 5 }), ..at(revision) };
     for (change, wanted) in [
         (to(at(1)), None),
         (command("document hook/a - one"), Some(at(2))),
@@ -322,13 +322,13 @@ fn who_leaves_the_membership_has_no_seat() {
     let mut memory = Memory::default();
     memory.one(command("place 3 b 2"));
     let mut requests = Requests::default();
-    let (rules, layout) = (std::sync::Arc::default(), Layout::load(&memory).expect("a sound row"));
+    let (rules, layout) = (std::sync::Arc::default(), ClusterLayout::load(&memory).expect("a sound row"));
     let mut state = State::new(&memory, BTreeSet::from([1, 2, 3]), 0, rules, layout, &mut requests);
     state.set_index(9);
     state.set_members(BTreeSet::from([1, 2, 3])).expect("applied");
     assert_eq!(state.layout().revision, 1);
     state.set_members(BTreeSet::from([1, 2])).expect("applied");
-    assert_eq!(*state.layout(), Layout { revision: 9, ..Layout::default() });
+    assert_eq!(*state.layout(), ClusterLayout { revision: 9, ..ClusterLayout::default() });
 }
 
 #[test]
@@ -806,12 +806,16 @@ fn nodes_that_change_the_release_at_different_places_of_the_log_have_the_same_st
         memory
     };
     let expected = stopped_after(0);
-    assert_eq!(Layout::load(&expected).expect("a sound row").seat(1).zone, "D");
+    assert_eq!(ClusterLayout::load(&expected).expect("a sound row").seat(1).zone, "D");
     // This release stops before it stores the third entry, because of a check in `StateStore`.
     for entries in 1..3 {
         assert!(stopped_after(entries).rows == expected.rows, "a node that stopped after {entries} entries differs");
     }
     let mut before = Memory::default();
     before.apply_by(next_release, &log[..2]);
-    assert_eq!(Layout::load(&before).expect("a sound row").seat(1).zone, "b", "the release alone changes nothing");
+    assert_eq!(
+        ClusterLayout::load(&before).expect("a sound row").seat(1).zone,
+        "b",
+        "the release alone changes nothing"
+    );
 }

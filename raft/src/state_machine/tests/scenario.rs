@@ -17,7 +17,7 @@ use crate::command::{
 };
 use crate::document_kind::DocumentKind;
 use crate::records::{Candidate, DocumentVersion, RepositoryRecord, RepositorySize, TagRecord};
-use crate::state_machine::{Layout, Reader, keys};
+use crate::state_machine::{ClusterLayout, Reader, keys};
 use crate::wire::{self, Kind};
 
 pub(super) fn digest(name: &str) -> Digest {
@@ -275,7 +275,7 @@ fn listing(memory: &Memory, names: &BTreeMap<String, String>) -> String {
             tags.collect::<String>()
         );
     }
-    let layout = Layout::load(memory).expect("a sound row");
+    let layout = ClusterLayout::load(memory).expect("a sound row");
     for (node, seat) in &layout.seats {
         let drained = if seat.draining { ", draining" } else { "" };
         let _ = writeln!(out, "  node {node}: zone {}{drained}, layout {}", seat.zone, layout.revision);

@@ -70,7 +70,7 @@ async fn copy_blob(
     missing_since: &OnceLock<Instant>,
 ) -> anyhow::Result<Copied> {
     let path = format!("/v2/{repository}/blobs/{digest}");
-    api::patiently(async || {
+    api::with_retries(async || {
         let open = async |method| node.open(method, &path, |request| request).await.map_err(Failure::Temporary);
         let answer = open(Method::GET).await?;
         if answer.status() == StatusCode::NOT_FOUND {

@@ -51,7 +51,7 @@ impl Import {
     /// It does not answer, or refuses.
     pub(super) async fn present(&self, provider: &Provider) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
         // Later requests are repeated for a minute, which would be in vain with a mistyped URL.
-        self.node.open(Method::GET, "/startupz", |request| request.timeout(api::PATIENCE)).await?;
+        self.node.open(Method::GET, "/startupz", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
         let (mut registry, mut indexes) = (Present::default(), HashMap::new());
         let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
         list_images(&self.node, None, pattern, ListedContent::Images, async |page| {

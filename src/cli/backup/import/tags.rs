@@ -204,7 +204,7 @@ impl Import {
     /// Whether a tag pointed at a manifest before.
     async fn has_left(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> anyhow::Result<bool> {
         let path = format!("/api/v1/repositories/{repository}/tags/{tag}/history");
-        let (TagHistory { history }, _) = api::patiently(async || self.node.page(&path).await).await?;
+        let (TagHistory { history }, _) = api::with_retries(async || self.node.page(&path).await).await?;
         let digest = digest.to_string();
         Ok(history.iter().any(|version| version.digest.as_ref() == Some(&digest)))
     }
@@ -272,7 +272,7 @@ impl Import {
         let mut batches = vec![puts];
         while let Some(batch) = batches.pop() {
             let body = Transaction { changes: batch.iter().map(|(repository, put)| put.change(repository)).collect() };
-            let refusal = api::patiently(async || {
+            let refusal = api::with_retries(async || {
                 let post = self.node.open(Method::POST, path, |request| request.json(&body));
                 match api::succeeded(post.await.map_err(Failure::Temporary)?).await {
                     Ok(_) => Ok(None),

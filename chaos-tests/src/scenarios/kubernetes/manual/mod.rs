@@ -17,7 +17,7 @@ use crate::distribution::Distribution;
 use crate::machines::{images, is_ready};
 use crate::namespaces::run;
 use crate::tools;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 use reader::Reader;
 
 /// How the commands begin that are left out, and why.
@@ -99,7 +99,7 @@ async fn let_pods_pull(on: &Installation, reader: &mut Reader<'_>, login: &Login
     reader.background = None;
     reader.section("pod-logins.md#2. Restart the kubelets").await?;
     for pod in ["alpine", "app"] {
-        patiently(SOON, &format!("the pod {pod} runs"), async || {
+        with_retries(SOON, &format!("the pod {pod} runs"), async || {
             let pod = on.get(&format!("/api/v1/namespaces/default/pods/{pod}")).await?;
             ensure!(is_ready(&pod), "{}", pod["status"]);
             Ok(())
@@ -160,7 +160,7 @@ async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> an
 
     let machine = on.machine_of("flotilla-2").await?;
     machine.power_off().await?;
-    patiently(SOON, "the pod of a dead machine is taken out", async || {
+    with_retries(SOON, "the pod of a dead machine is taken out", async || {
         let events = on.kubectl(&["get", "events", "--field-selector=reason=PodTakenOut"]).await?;
         ensure!(events.contains("flotilla-2"), "{events}");
         Ok(())
@@ -180,7 +180,7 @@ async fn operate(on: &Installation, reader: &mut Reader<'_>, login: Login) -> an
     let rotation = "operate.md#Rotate the secret";
     reader.shell("flotilla secret new | sed -n 1p >> cluster.secret").await?;
     reader.only(rotation, &["kubectl create secret", "kubectl exec"]).await?;
-    patiently(2 * SOON, "all nodes have the new secret", async || {
+    with_retries(2 * SOON, "all nodes have the new secret", async || {
         let status = is_healthy(&login.client, 3).await?;
         ensure!(status.nodes.iter().all(|member| member.secret != before), "{status:?}");
         Ok(())

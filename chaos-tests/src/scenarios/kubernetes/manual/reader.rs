@@ -17,7 +17,7 @@ use crate::process::Process;
 use crate::scenarios::kubernetes::SOON;
 use crate::scenarios::kubernetes::installation::Installation;
 use crate::tools;
-use crate::wait::patiently;
+use crate::wait::with_retries;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const ARCHIVE: &str = concat!("flotilla-", env!("CARGO_PKG_VERSION"), ".tar");
@@ -104,7 +104,8 @@ impl<'a> Reader<'a> {
             let mut command = self.bash(&format!("exec {text}"))?;
             command.stdout(Stdio::null());
             self.background = Some(Process::start(command)?);
-            patiently(SOON, "the port is forwarded", async || Ok(TcpStream::connect("127.0.0.1:5000").await?)).await?;
+            with_retries(SOON, "the port is forwarded", async || Ok(TcpStream::connect("127.0.0.1:5000").await?))
+                .await?;
             return Ok(String::new());
         }
         let output = tokio::process::Command::from(self.bash(text)?).kill_on_drop(true).output();

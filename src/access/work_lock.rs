@@ -9,28 +9,28 @@ use tokio::sync::Notify;
 
 /// The right to do some work.
 #[derive(Default)]
-pub(super) struct Turn {
+pub(super) struct WorkLock {
     is_taken: AtomicBool,
     ended: Notify,
 }
 
 /// Dropping it ends the turn.
-pub(super) struct TakenTurn<'a>(&'a Turn);
+pub(super) struct WorkGuard<'a>(&'a WorkLock);
 
-impl Turn {
+impl WorkLock {
     /// Takes the turn if it is free. Otherwise returns `None` when it has ended. The work may not be done by then, because
     /// it can fail or be cancelled.
-    pub(super) async fn take_or_wait(&self) -> Option<TakenTurn<'_>> {
+    pub(super) async fn take_or_wait(&self) -> Option<WorkGuard<'_>> {
         let ended = self.ended.notified();
         if !self.is_taken.swap(true, Ordering::SeqCst) {
-            return Some(TakenTurn(self));
+            return Some(WorkGuard(self));
         }
         ended.await;
         None
     }
 }
 
-impl Drop for TakenTurn<'_> {
+impl Drop for WorkGuard<'_> {
     fn drop(&mut self) {
         self.0.is_taken.store(false, Ordering::SeqCst);
         self.0.ended.notify_waiters();
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn no_request_waits_for_another_one_that_has_only_waited() {
-        let turn = Turn::default();
+        let turn = WorkLock::default();
         let taken = turn.take_or_wait().now_or_never().flatten().expect("it is free");
         let (mut first, mut second) = (Box::pin(turn.take_or_wait()), Box::pin(turn.take_or_wait()));
         assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());

@@ -31,7 +31,7 @@ pub(crate) enum Presence {
 ///
 /// All of them are remembered, by [`Digest::hashed`].
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct LocalBlobs {
     state: Mutex<State>,
 }
 
@@ -88,7 +88,7 @@ impl State {
     }
 }
 
-impl Tally {
+impl LocalBlobs {
     /// The counts that other nodes receive.
     pub(crate) fn counts(&self) -> BlobCounts {
         let state = self.state.lock();
@@ -249,14 +249,14 @@ mod tests {
         Digest::of(Algorithm::Sha256, &[number])
     }
 
-    fn counts(tally: &Tally) -> [u64; 5] {
+    fn counts(tally: &LocalBlobs) -> [u64; 5] {
         let counts = tally.counts();
         [counts.held, counts.held_bytes, counts.missing, counts.missing_bytes, counts.surplus]
     }
 
     #[test]
     fn counts_follow_what_comes() {
-        let tally = Tally::default();
+        let tally = LocalBlobs::default();
         tally.record(&digest(1), 10, Presence::Held);
         tally.record(&digest(2), 20, Presence::Missing);
         tally.record(&digest(2), 20, Presence::Missing);
@@ -274,8 +274,9 @@ mod tests {
 
     #[test]
     fn what_is_nowhere_is_told_until_it_comes() {
-        let tally = Tally::default();
-        let counts = |tally: &Tally| (tally.counts().missing, tally.counts().nowhere, tally.counts().nowhere_bytes);
+        let tally = LocalBlobs::default();
+        let counts =
+            |tally: &LocalBlobs| (tally.counts().missing, tally.counts().nowhere, tally.counts().nowhere_bytes);
         tally.nowhere(&digest(1));
         assert_eq!(counts(&tally), (0, 0, 0));
         tally.record(&digest(1), 10, Presence::Missing);
@@ -293,7 +294,7 @@ mod tests {
 
     #[test]
     fn what_a_comparison_does_not_see_is_forgotten() {
-        let tally = Tally::default();
+        let tally = LocalBlobs::default();
         tally.record(&digest(1), 10, Presence::Held);
         tally.record(&digest(2), 20, Presence::Missing);
         let mut seen = ScannedBlobs::default();
@@ -305,7 +306,7 @@ mod tests {
 
     #[test]
     fn a_blob_that_no_repository_names_yet_is_not_counted() {
-        let tally = Tally::default();
+        let tally = LocalBlobs::default();
         tally.stored(&digest(1));
         assert_eq!(counts(&tally), [0; 5]);
     }
