@@ -44,9 +44,6 @@ pub fn run() -> ExitCode {
 }
 
 /// Connects to the peer ports of the cluster with this secret file, as its nodes do. For benchmarks.
-///
-/// # Errors
-/// The file cannot be read, or is invalid.
 pub fn dialer(secret_file: &Path) -> anyhow::Result<Dialer> {
     secret::ClusterSecret::read(secret_file)?.dialer()
 }

@@ -27,9 +27,6 @@ pub struct Dev {
 
 impl Dev {
     /// Starts it: its data in `data` of that folder, what it says in `dev.log` there.
-    ///
-    /// # Errors
-    /// It cannot be started.
     pub fn start(folder: &Path, port: u16) -> anyhow::Result<Self> {
         let log = File::create(folder.join("dev.log"))?;
         let mut command = Command::new(binary()?);
@@ -48,9 +45,6 @@ impl Dev {
     }
 
     /// What the supervisor writes about its nodes, once each of them is ready.
-    ///
-    /// # Errors
-    /// They are not ready in time; with what it said.
     pub async fn nodes(&self) -> anyhow::Result<Vec<Value>> {
         let log = || fs::read_to_string(self.folder.join("dev.log")).unwrap_or_default();
         until_ok(START_LIMIT, "three ready nodes", async || {
@@ -70,17 +64,11 @@ impl Dev {
     }
 
     /// Where clients reach the nodes, once each of them is ready.
-    ///
-    /// # Errors
-    /// As [`Dev::nodes`].
     pub async fn urls(&self) -> anyhow::Result<Vec<String>> {
         Ok(self.nodes().await?.iter().filter_map(|node| Some(node["url"].as_str()?.to_owned())).collect())
     }
 
     /// SIGTERM; it must end in order.
-    ///
-    /// # Errors
-    /// It does not.
     pub async fn end(&mut self) -> anyhow::Result<()> {
         process::send(&mut self.supervisor, Signal::Terminate)?;
         let ended = async || self.supervisor.try_wait().ok().flatten();
@@ -99,9 +87,6 @@ impl Drop for Dev {
 }
 
 /// A port for [`Dev::start`].
-///
-/// # Errors
-/// There is none.
 pub fn free_base() -> anyhow::Result<u16> {
     ports::free_base(NODES)
 }

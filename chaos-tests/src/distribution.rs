@@ -28,17 +28,11 @@ pub struct Distribution {
 
 impl Distribution {
     /// A registry that stores its images in the folder.
-    ///
-    /// # Errors
-    /// Its settings cannot be written.
     pub fn new(program: &Path, folder: &Path) -> anyhow::Result<Self> {
         Self::at(program, folder, (Ipv4Addr::LOCALHOST, ports::free(1)?[0]).into())
     }
 
     /// [`Distribution::new`] at this address.
-    ///
-    /// # Errors
-    /// Its settings cannot be written.
     pub fn at(program: &Path, folder: &Path, address: SocketAddr) -> anyhow::Result<Self> {
         let settings = folder.with_extension("yml");
         let text = format!(
@@ -52,9 +46,6 @@ impl Distribution {
     }
 
     /// From its next start on, clients must log in. `htpasswd`: a file with names and bcrypt hashes.
-    ///
-    /// # Errors
-    /// Its settings cannot be written.
     pub fn require_login(&self, htpasswd: &Path) -> anyhow::Result<()> {
         let settings = fs::read_to_string(&self.settings)?;
         let auth = format!("auth: {{htpasswd: {{realm: registry, path: {}}}}}\n", htpasswd.display());
@@ -68,9 +59,6 @@ impl Distribution {
     }
 
     /// Starts it, and waits until it answers.
-    ///
-    /// # Errors
-    /// It does not start.
     pub async fn start(&mut self) -> anyhow::Result<()> {
         let mut command = Command::new(&self.program);
         command.arg("serve").arg(&self.settings).stdout(Stdio::null()).stderr(Stdio::null());

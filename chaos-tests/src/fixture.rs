@@ -27,9 +27,6 @@ pub async fn on_own_cluster(options: Options, check: impl AsyncFnOnce(&mut Clust
 }
 
 /// Runs the program: whether it succeeded, and what it said.
-///
-/// # Errors
-/// It could not be run.
 pub async fn flotilla(arguments: &[&str]) -> Result<(bool, String)> {
     let output = tokio::process::Command::new(binary()?).args(arguments).output().await?;
     let said = [output.stdout, output.stderr].concat();
@@ -42,9 +39,6 @@ pub fn each(cluster: &Cluster) -> Vec<Client> {
 }
 
 /// A small image, pushed to the first node.
-///
-/// # Errors
-/// The push failed.
 pub async fn push_small(cluster: &Cluster, repository: &str, tag: &str) -> Result<(Image, Pushed)> {
     let image = Image::random(&mut rand::rng(), &[2_000]);
     let pushed = each(cluster)[0].push(repository, tag, &image, Way::Put).await?;
@@ -52,9 +46,6 @@ pub async fn push_small(cluster: &Cluster, repository: &str, tag: &str) -> Resul
 }
 
 /// Creates an account with the cluster secret. Returns its password or token.
-///
-/// # Errors
-/// The command failed.
 pub async fn add(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     let secret = cluster.secret_file();
     let secret = secret.to_str().context("a path")?;
@@ -66,17 +57,11 @@ pub async fn add(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 }
 
 /// `flotilla node …` at one of the nodes: whether it succeeded, and what it said.
-///
-/// # Errors
-/// It could not be run.
 pub async fn node(cluster: &Cluster, asked: usize, arguments: &[&str]) -> Result<(bool, String)> {
     flotilla(&[&["node"], arguments, &["--url", &cluster.node(asked).url]].concat()).await
 }
 
 /// Waits until so many of so many members vote.
-///
-/// # Errors
-/// They do not, for too long.
 pub async fn has_voters(cluster: &Cluster, asked: usize, members: usize, wanted: usize) -> Result<()> {
     until_ok(GROWN, &format!("{wanted} of {members} members vote"), async || {
         let status = cluster.status(cluster.node(asked)).await?;
@@ -88,9 +73,6 @@ pub async fn has_voters(cluster: &Cluster, asked: usize, members: usize, wanted:
 }
 
 /// All tags and manifests of a registry, without revisions and times.
-///
-/// # Errors
-/// A node refuses, or its answer has another form.
 pub async fn stored(client: &Client) -> Result<BTreeSet<String>> {
     let (mut all, mut next) = (BTreeSet::new(), Some("/api/v1/images".to_owned()));
     while let Some(path) = next {

@@ -6,9 +6,6 @@ use std::{env, fs};
 use anyhow::{Context as _, ensure};
 
 /// Compares a whole file, given by its path in the repository.
-///
-/// # Errors
-/// It differs, or cannot be read or written.
 pub fn file(file: &str, wanted: &str) -> anyhow::Result<()> {
     if env::var_os("UPDATE_DOCS").is_some() {
         return fs::write(path(file), wanted).context(file.to_owned());
@@ -18,9 +15,6 @@ pub fn file(file: &str, wanted: &str) -> anyhow::Result<()> {
 }
 
 /// Compares the part of a page between `<!-- generated: NAME -->` and `<!-- end -->`.
-///
-/// # Errors
-/// As [`file()`], or the page has no such part.
 pub fn part(page: &str, name: &str, wanted: &str) -> anyhow::Result<()> {
     let (text, mark) = (read(page)?, format!("<!-- generated: {name} -->\n"));
     let (before, rest) = text.split_once(&mark).with_context(|| format!("{page} lacks {mark}"))?;

@@ -33,17 +33,11 @@ pub struct Issuer {
 
 impl Issuer {
     /// Starts one for programs, which get their tokens without a browser.
-    ///
-    /// # Errors
-    /// It does not answer.
     pub async fn start(program: PathBuf, tls: Option<&Files>) -> Result<Self> {
         Self::start_with(program, tls, "").await
     }
 
     /// Starts one at which people can log in to this registry, if the registry calls it `corp`.
-    ///
-    /// # Errors
-    /// It does not answer.
     pub async fn start_for(program: PathBuf, registry_url: &str) -> Result<Self> {
         Self::start_with(program, None, &format!("{registry_url}/login/callback/corp")).await
     }
@@ -91,9 +85,6 @@ rules:
     }
 
     /// A token for the client `alice`.
-    ///
-    /// # Errors
-    /// It refuses, or does not answer.
     pub async fn token(&self, audience: &str) -> Result<String> {
         let form = format!("grant_type=client_credentials&resource={audience}");
         let request = self.http.post(format!("{}/token", self.url)).basic_auth("alice", Some("secret"));
@@ -103,26 +94,17 @@ rules:
     }
 
     /// How often its keys were fetched.
-    ///
-    /// # Errors
-    /// Its log cannot be read.
     pub fn fetches(&self) -> Result<usize> {
         Ok(fs::read_to_string(self.folder.path().join("log"))?.matches("GET /jwks flotilla/").count())
     }
 
     /// Sends it a signal.
-    ///
-    /// # Errors
-    /// It has ended.
     pub fn send(&mut self, signal: Signal) -> Result<()> {
         Ok(self.process.send(signal)?)
     }
 }
 
 /// A directory for `--secrets-dir`, with this as the secret `corp-client`.
-///
-/// # Errors
-/// It cannot be written.
 pub fn secrets_dir(secret: &str) -> Result<TempDir> {
     let folder = tempfile::tempdir()?;
     fs::create_dir(folder.path().join("issuers"))?;

@@ -105,9 +105,6 @@ impl Kubernetes {
     }
 
     /// Starts this program as the controller manager.
-    ///
-    /// # Errors
-    /// It cannot be started.
     pub fn start_controllers(&mut self, manager: &Path) -> anyhow::Result<()> {
         self.start_controllers_with(manager, CONTROLLERS)
     }
@@ -223,17 +220,11 @@ impl Kubernetes {
     }
 
     /// The API server neither answers nor closes its connections.
-    ///
-    /// # Errors
-    /// It has ended.
     pub fn hang(&mut self) -> anyhow::Result<()> {
         self.send(Signal::Stop)
     }
 
     /// The API server continues after [`Kubernetes::hang`].
-    ///
-    /// # Errors
-    /// It has ended.
     pub fn resume(&mut self) -> anyhow::Result<()> {
         self.send(Signal::Continue)
     }
@@ -251,17 +242,11 @@ impl Kubernetes {
     }
 
     /// Runs kubectl with this on its standard input.
-    ///
-    /// # Errors
-    /// As [`Self::kubectl`].
     pub async fn kubectl_with(&self, arguments: &[&str], input: &str) -> anyhow::Result<Said> {
         self.run(&self.kubectl, arguments, input).await
     }
 
     /// Runs another program that understands `--kubeconfig`, such as helm.
-    ///
-    /// # Errors
-    /// As [`Self::kubectl`].
     pub async fn run(&self, program: &Path, arguments: &[&str], input: &str) -> anyhow::Result<Said> {
         let mut child = tokio::process::Command::new(program)
             .env_clear()
@@ -284,9 +269,6 @@ impl Kubernetes {
     }
 
     /// The audit log: one JSON document a line.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub fn audit_log(&self) -> anyhow::Result<String> {
         Ok(fs::read_to_string(self.folder.path().join("audit.log"))?)
     }

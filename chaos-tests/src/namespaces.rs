@@ -11,9 +11,6 @@ use anyhow::{Context, ensure};
 use crate::{process, tools};
 
 /// Checks that this process may make namespaces.
-///
-/// # Errors
-/// It may not.
 pub fn require() -> anyhow::Result<()> {
     tools::require(&["unshare"])?;
     let is_root = fs::metadata("/proc/self").is_ok_and(|owner| owner.uid() == 0);
@@ -23,9 +20,6 @@ pub fn require() -> anyhow::Result<()> {
 }
 
 /// Runs a program in a network and a mount namespace of its own, and passes on what it prints.
-///
-/// # Errors
-/// It cannot be started, or fails.
 pub async fn enclosed(program: &Path, arguments: &[String]) -> anyhow::Result<()> {
     let mut command = Command::new("unshare");
     // A new network namespace begins without loopback.

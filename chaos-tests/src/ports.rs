@@ -21,17 +21,11 @@ const PEERS_ABOVE: u16 = 1_000;
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// So many ports on which nobody listens.
-///
-/// # Errors
-/// There are not as many.
 pub fn free(count: usize) -> anyhow::Result<Vec<u16>> {
     (0..count).map(|_| first_of(&[0])).collect()
 }
 
 /// The first of so many free ports in a row, where those that `flotilla dev` gives to the peers are free as well.
-///
-/// # Errors
-/// There are none.
 pub(crate) fn free_base(nodes: u16) -> anyhow::Result<u16> {
     let offsets: Vec<u16> = (0..nodes).flat_map(|offset| [offset, PEERS_ABOVE + offset]).collect();
     first_of(&offsets)

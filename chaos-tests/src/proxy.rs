@@ -81,17 +81,11 @@ impl Proxy {
     }
 
     /// An HTTP client that trusts only this proxy.
-    ///
-    /// # Errors
-    /// The certificate of the authority cannot be read.
     pub fn http(&self) -> Result<reqwest::Client> {
         Ok(client::http().tls_certs_only([Certificate::from_pem(&fs::read(&self.authority)?)?]).build()?)
     }
 
     /// A client of the registry behind this proxy.
-    ///
-    /// # Errors
-    /// Those of [`Self::http`].
     pub fn client(&self) -> Result<Client> {
         Ok(Client::over(self.http()?, vec![self.url()]))
     }

@@ -61,18 +61,12 @@ pub struct Subject<'a> {
 
 impl Subject<'_> {
     /// Attaches a signed statement, as `cosign attest` does. Returns the digest of its manifest.
-    ///
-    /// # Errors
-    /// The push fails.
     pub async fn attest(self, key: &Key, kind: &str, predicate: &Value) -> Result<String> {
         let annotations = json!({"dev.sigstore.bundle.predicateType": kind});
         self.attach(BUNDLE, key.bundle(self.digest, kind, predicate)?.to_string(), annotations).await
     }
 
     /// Attaches a file, as `oras attach` does. Returns the digest of its manifest.
-    ///
-    /// # Errors
-    /// The push fails.
     pub async fn attach(self, media_type: &str, content: String, annotations: Value) -> Result<String> {
         let Self { client, repository, digest } = self;
         let (config, layer) = (Bytes::from("{}"), Bytes::from(content));

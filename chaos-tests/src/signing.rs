@@ -26,9 +26,6 @@ pub struct Key(KeyPair);
 
 impl Key {
     /// A new one.
-    ///
-    /// # Errors
-    /// There is no randomness.
     pub fn new() -> Result<Self> {
         Ok(Self(KeyPair::generate()?))
     }
@@ -39,17 +36,11 @@ impl Key {
     }
 
     /// The signature of a message, in base64.
-    ///
-    /// # Errors
-    /// Signing fails.
     pub fn signature(&self, message: &[u8]) -> Result<String> {
         Ok(BASE64_STANDARD.encode(self.0.sign(message)?))
     }
 
     /// A bundle with a statement about a manifest. It also contains the public key.
-    ///
-    /// # Errors
-    /// Signing fails.
     pub fn bundle(&self, subject: &str, kind: &str, predicate: &Value) -> Result<Value> {
         let subject = json!([{"digest": {"sha256": subject.trim_start_matches("sha256:")}}]);
         let statement = json!({"_type": "https://in-toto.io/Statement/v1", "subject": subject, "predicateType": kind, "predicate": predicate});
@@ -64,18 +55,12 @@ impl Key {
     }
 
     /// Approves a manifest, as `cosign sign` does. Returns the manifest of the signature.
-    ///
-    /// # Errors
-    /// The push fails.
     pub async fn sign(&self, client: &Client, repository: &str, subject: &str) -> Result<Bytes> {
         attach(client, repository, Some(subject), BUNDLE, &self.bundle(subject, APPROVAL, &json!({}))?).await
     }
 }
 
 /// Pushes a manifest with one layer by its digest, and returns it.
-///
-/// # Errors
-/// The push fails.
 pub async fn attach(
     client: &Client,
     repository: &str,

@@ -26,9 +26,6 @@ pub fn folder() -> anyhow::Result<PathBuf> {
 }
 
 /// Where these programs of the [`folder`] are. An absolute path names a file elsewhere.
-///
-/// # Errors
-/// One is missing.
 pub fn find<const N: usize>(names: [&str; N]) -> anyhow::Result<[PathBuf; N]> {
     let folder = folder()?;
     let programs = names.map(|name| folder.join(name));
@@ -39,18 +36,12 @@ pub fn find<const N: usize>(names: [&str; N]) -> anyhow::Result<[PathBuf; N]> {
 }
 
 /// A value for `PATH` that includes all test tools.
-///
-/// # Errors
-/// Those of [`folder`].
 pub fn search_path() -> anyhow::Result<String> {
     let inherited = env::var("PATH").unwrap_or_default();
     Ok(format!("{inherited}:{SYSTEM_PATH}:{}", folder()?.display()))
 }
 
 /// Checks that these programs are on the [`search_path`].
-///
-/// # Errors
-/// One is missing.
 pub fn require(names: &[&str]) -> anyhow::Result<()> {
     let path = search_path()?;
     for name in names {
@@ -61,9 +52,6 @@ pub fn require(names: &[&str]) -> anyhow::Result<()> {
 }
 
 /// The folder with the program and the chart of a release in `releases.toml`.
-///
-/// # Errors
-/// It has not been built.
 pub fn release_folder(version: &str) -> anyhow::Result<PathBuf> {
     let folder = folder()?.join(version);
     ensure!(folder.is_dir(), "release {version} is missing: run `tests/tools/build-release {version}`");
@@ -71,17 +59,11 @@ pub fn release_folder(version: &str) -> anyhow::Result<PathBuf> {
 }
 
 /// The program of a release. A test of an old level names the release that it needs.
-///
-/// # Errors
-/// It has not been built.
 pub fn release(version: &str) -> anyhow::Result<PathBuf> {
     Ok(release_folder(version)?.join("flotilla"))
 }
 
 /// The program that upgrades start from: `$FORMER_RELEASE`, else that of the [`previous_version`].
-///
-/// # Errors
-/// It has not been built.
 pub fn previous_release() -> anyhow::Result<PathBuf> {
     match env::var_os("FORMER_RELEASE") {
         Some(named) => Ok(PathBuf::from(named)),
@@ -90,9 +72,6 @@ pub fn previous_release() -> anyhow::Result<PathBuf> {
 }
 
 /// The newest entry of `releases.toml` before the version of these sources.
-///
-/// # Errors
-/// The file is unreadable.
 pub fn previous_version() -> anyhow::Result<String> {
     #[derive(Deserialize)]
     struct Releases {

@@ -33,9 +33,6 @@ pub struct Files {
 
 impl Files {
     /// Makes them new in a folder.
-    ///
-    /// # Errors
-    /// They cannot be made or written.
     pub fn make(folder: &Path) -> anyhow::Result<Self> {
         let name = |name: &str| folder.join(name);
         let files =
@@ -49,9 +46,6 @@ impl Files {
     }
 
     /// Puts another authority and certificate in their place, at once.
-    ///
-    /// # Errors
-    /// As [`Files::make`].
     pub fn renew(&self) -> anyhow::Result<()> {
         let mut authority = CertificateParams::new(Vec::new())?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -109,9 +103,6 @@ pub struct ApiServer {
 
 impl ApiServer {
     /// Trusts the authority of these files, and shows the certificate of those, if there are any.
-    ///
-    /// # Errors
-    /// They cannot be read.
     pub fn new(files: &Files, ports: Vec<u16>, own: Option<&Files>) -> anyhow::Result<Self> {
         let authority = reqwest::Certificate::from_pem(&fs::read(&files.authority)?)?;
         let timeout = Duration::from_secs(5);
@@ -135,9 +126,6 @@ impl ApiServer {
     }
 
     /// Whether a node says that it decides reviews.
-    ///
-    /// # Errors
-    /// No answer.
     pub async fn is_ready(&self, node: usize) -> anyhow::Result<bool> {
         let url = format!("https://{SERVICE}:{}/readyz", self.ports[node]);
         Ok(self.http.get(url).send().await?.status().is_success())
@@ -153,9 +141,6 @@ impl ApiServer {
     }
 
     /// Asks a node by its number.
-    ///
-    /// # Errors
-    /// As [`ApiServer::call`].
     pub async fn call_at(&self, node: usize, hook: Hook, review: &Value) -> anyhow::Result<Verdict> {
         let name = if hook == Hook::Mutate { "mutate" } else { "validate" };
         let port = self.ports[node];

@@ -58,7 +58,7 @@ pub(crate) fn this_process() -> Uuid {
     simulated().map_or_else(|| *PROCESS, |process| process.process())
 }
 
-/// Opens the log in `dir`. Blocks.
+/// Opens the log in `dir`. Does blocking I/O.
 pub(crate) fn open_log(dir: &Path) -> Result<Arc<dyn Log>, StorageError> {
     match simulated() {
         Some(process) => Ok(process.open_log()),
@@ -66,7 +66,7 @@ pub(crate) fn open_log(dir: &Path) -> Result<Arc<dyn Log>, StorageError> {
     }
 }
 
-/// Opens the state in `dir`. Blocks.
+/// Opens the state in `dir`. Does blocking I/O.
 pub(crate) fn open_state(dir: &Path) -> Result<StateRows, StorageError> {
     match simulated() {
         Some(process) => Ok(process.open_state()),
@@ -94,7 +94,7 @@ pub(crate) fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> 
     Ok(())
 }
 
-/// Runs `work` for all items at once, each on its own thread, or on this one if none can be started. Blocks.
+/// Runs `work` for all items at once, each on its own thread, or on this one if none can be started. Does blocking I/O.
 pub(crate) fn map_at_once<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync) -> Vec<T> {
     if simulated().is_some() {
         return items.iter().map(work).collect();

@@ -110,7 +110,7 @@ impl Recent {
 }
 
 impl RaftLog {
-    /// Opens the log in `dir`. Blocks.
+    /// Opens the log in `dir`. Does blocking I/O.
     ///
     /// # Errors
     /// The data is damaged, or synced entries at the end of the log are missing.
@@ -118,16 +118,13 @@ impl RaftLog {
         Ok(Self { store: open_log(dir)?, recent: Arc::default(), incompatible: Incompatibility::default() })
     }
 
-    /// The index of the last entry; zero for an empty log. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The index of the last entry; zero for an empty log. Does blocking I/O.
     pub(crate) fn last_index(&self) -> Result<u64, StorageError> {
         Ok(self.store.last_index()?.unwrap_or(0))
     }
 
     /// Checks that the log has every entry whose effect the state lacks. Entries are only deleted once their effect is on
-    /// disk, so otherwise the state was lost, or replaced by an older one. Blocks.
+    /// disk, so otherwise the state was lost, or replaced by an older one. Does blocking I/O.
     ///
     /// # Errors
     /// `Corrupt`.
@@ -177,9 +174,6 @@ impl RaftLog {
     }
 
     /// How long the writer thread has been busy with its current write.
-    ///
-    /// # Errors
-    /// The thread has ended.
     pub(crate) fn busy_for(&self) -> Result<Duration, StorageError> {
         self.store.busy_for()
     }

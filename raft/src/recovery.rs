@@ -92,9 +92,6 @@ pub async fn majority_runs(dir: &Path, own: NodeId, dialer: &Dialer, within: Dur
 }
 
 /// Whether one of these addresses belongs to a node with a cluster, or does so within this time.
-///
-/// # Errors
-/// The TLS library cannot be set up.
 pub async fn cluster_runs(peers: &[String], dialer: &Dialer, within: Duration) -> Result<bool, io::Error> {
     let (client, began) = (RaftClient::new(dialer).map_err(io::Error::other)?, Instant::now());
     loop {

@@ -62,15 +62,12 @@ impl Registry {
         Self { store }
     }
 
-    /// Makes all applied changes durable. Blocks.
+    /// Makes all applied changes durable. Does blocking I/O.
     pub(crate) fn flush(&self) -> Result<(), StorageError> {
         self.store.flush()
     }
 
     /// The members that are recorded as surplus.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn surplus(&self) -> Result<SurplusRecords, StorageError> {
         Ok(self.row(&keys::surplus())?.unwrap_or_default())
     }
@@ -122,33 +119,21 @@ impl Registry {
     }
 
     /// The cluster's id; `None` before the cluster exists.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn cluster_id(&self) -> Result<Option<Uuid>, StorageError> {
         self.row(&keys::cluster_id())
     }
 
     /// When the state last changed, by the leader's clock, in milliseconds since the Unix epoch.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn last_change_ms(&self) -> Result<u64, StorageError> {
         Ok(self.row::<AppliedRow>(&keys::applied())?.unwrap_or_default().time_ms)
     }
 
     /// The record of a tag.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<TagRecord>, StorageError> {
         self.row(&keys::tag(repository, tag))
     }
 
     /// A manifest by its digest.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn manifest(
         &self,
         repository: &RepositoryName,
@@ -158,9 +143,6 @@ impl Registry {
     }
 
     /// Up to `limit` manifests of a repository whose digests' keys begin like this.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn manifests_beginning(
         &self,
         repository: &RepositoryName,
@@ -175,59 +157,38 @@ impl Registry {
     }
 
     /// A blob of the repository by its digest.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn link(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<LinkRecord>, StorageError> {
         self.row(&keys::link(repository, digest))
     }
 
     /// The bytes of a body that is stored in the state.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn body(&self, digest: &Digest) -> Result<Option<Bytes>, StorageError> {
         let record: Option<BlobRecord> = self.row(&keys::blob(digest))?;
         Ok(record.and_then(|blob| blob.body))
     }
 
     /// Whether the repository holds anything.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn repository_exists(&self, repository: &RepositoryName) -> Result<bool, StorageError> {
         Ok(self.store.get(&keys::repository(repository))?.is_some())
     }
 
     /// Whether any repository holds the blob.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn blob_exists(&self, digest: &Digest) -> Result<bool, StorageError> {
         let record: Option<BlobRecord> = self.row(&keys::blob(digest))?;
         Ok(record.is_some_and(|blob| blob.links > 0))
     }
 
     /// Whether any repository holds the manifest, or keeps it for history.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn manifest_exists(&self, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.manifest_holders(digest)? > 0)
     }
 
     /// How many repositories hold the manifest, or keep it for history.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn manifest_holders(&self, digest: &Digest) -> Result<u64, StorageError> {
         Ok(self.row::<BlobRecord>(&keys::blob(digest))?.map_or(0, |blob| blob.manifests))
     }
 
     /// Up to `limit` tags after `after` in byte order. `after` need not exist.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn tags(
         &self,
         repository: &RepositoryName,
@@ -241,9 +202,6 @@ impl Registry {
     }
 
     /// Up to `limit` tags after `after` in byte order, with what they point at.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn tag_records(
         &self,
         repository: &RepositoryName,
@@ -259,9 +217,6 @@ impl Registry {
     }
 
     /// Up to `limit` tags that point at a manifest, after `after` in byte order.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn tags_of(
         &self,
         repository: &RepositoryName,
@@ -277,9 +232,6 @@ impl Registry {
 
     /// Calls `each` for every manifest of the repository that refers to `subject`, in key order after `after`, until it
     /// breaks. Passes them one at a time, since each may have several MiB of annotations.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn referrers(
         &self,
         repository: &RepositoryName,
@@ -309,9 +261,6 @@ impl Registry {
     }
 
     /// Up to `limit` repositories after `after` in byte order.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn repositories(&self, after: Option<&str>, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
         let prefix = [Keyspace::Repository.prefix()];
         let after = after.map(|name| [&prefix, name.as_bytes()].concat());
@@ -320,9 +269,6 @@ impl Registry {
     }
 
     /// Up to `limit` digests that are stored as files, with their sizes in bytes, after `after` in key order.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn file_blobs(&self, after: Option<&Digest>, limit: usize) -> Result<FileBlobs, StorageError> {
         let prefix = keys::files();
         let after = after.map(keys::file);
@@ -338,9 +284,6 @@ impl Registry {
     }
 
     /// The size in bytes of a digest that is stored as a file.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn file_blob(&self, digest: &Digest) -> Result<Option<u64>, StorageError> {
         self.row(&keys::file(digest))
     }

@@ -119,27 +119,15 @@ pub struct SecretObjection {
 /// What is known about secrets.
 pub trait SecretIndex {
     /// The secrets that an account has now.
-    ///
-    /// # Errors
-    /// Damaged data.
     fn held_by(&self, account: &DocumentName) -> Result<Vec<AccountSecret>, StorageError>;
 
     /// Up to `limit` of the accounts that have a secret with this fingerprint now.
-    ///
-    /// # Errors
-    /// Damaged data.
     fn holders(&self, fingerprint: Fingerprint, limit: usize) -> Result<Vec<DocumentName>, StorageError>;
 
     /// Whether the record of any account has this mark.
-    ///
-    /// # Errors
-    /// Damaged data.
     fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError>;
 
     /// How often a secret with this fingerprint has ended or was revived.
-    ///
-    /// # Errors
-    /// Damaged data.
     fn marks(&self, fingerprint: Fingerprint) -> Result<u64, StorageError> {
         let mut count = 0;
         while self.is_recorded(fingerprint.mark(count))? {
@@ -149,17 +137,11 @@ pub trait SecretIndex {
     }
 
     /// Whether any account has lost a secret with this fingerprint, and nobody has revived it.
-    ///
-    /// # Errors
-    /// Damaged data.
     fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
         Ok(self.marks(fingerprint)? % 2 == 1)
     }
 
     /// Whether a secret has ended although this account has it.
-    ///
-    /// # Errors
-    /// Damaged data.
     fn has_ended_for(&self, account: &DocumentName, secret: AccountSecret) -> Result<bool, StorageError> {
         Ok(self.has_ended(secret.named)? || (has_tokens(account) && self.has_ended(secret.plain)?))
     }
@@ -183,9 +165,6 @@ pub fn affects_secrets(document: &DocumentName) -> bool {
 }
 
 /// The secrets that these accounts cannot get in one change. An account can always keep what it has.
-///
-/// # Errors
-/// Damaged data.
 pub fn objections(
     index: &dyn SecretIndex,
     accounts: &[HeldSecrets],

@@ -138,7 +138,7 @@ pub(crate) enum Job {
 }
 
 impl StateStore {
-    /// Opens the state in `dir`, for a release that supports these levels. Blocks.
+    /// Opens the state in `dir`, for a release that supports these levels. Does blocking I/O.
     ///
     /// # Errors
     /// The data is damaged, or `Incompatible`.

@@ -95,7 +95,7 @@ impl Reason {
 }
 
 impl Accounts {
-    /// Collects all accounts and rules. Blocks.
+    /// Collects all accounts and rules. Does blocking I/O.
     pub(super) fn read(documents: &InForce, registry: &Registry, changed: u64) -> Result<Self, StorageError> {
         let cluster = registry.cluster_id()?.unwrap_or_default();
         let issuers =

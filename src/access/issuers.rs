@@ -144,9 +144,6 @@ impl Issuers {
     }
 
     /// The endpoints of an issuer.
-    ///
-    /// # Errors
-    /// It has never answered.
     pub(super) async fn discover(&self, issuer: &Issuer) -> Result<Arc<OpenId>, LoginError> {
         let server = OpenIdServer { url: issuer.url.clone(), ca: issuer.ca.clone() };
         let (keys, source) = (self.keys(Some(server.clone())), KeySource::OpenId(server));

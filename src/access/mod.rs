@@ -217,9 +217,6 @@ impl Access {
     }
 
     /// The cluster's id, which access tokens and proofs name.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn cluster(&self) -> Result<Uuid, StorageError> {
         Ok(self.0.consensus.registry().cluster_id()?.unwrap_or_default())
     }
@@ -269,9 +266,6 @@ impl Access {
     }
 
     /// Identifies the sender of a request by its `Authorization` header.
-    ///
-    /// # Errors
-    /// The client tried to log in and cannot.
     pub(crate) async fn identify(
         &self,
         authorization: Option<&[u8]>,
@@ -397,9 +391,6 @@ impl Access {
     }
 
     /// Why a role in Kubernetes lets a client do something. `None` if none does, or if the client has no ServiceAccount.
-    ///
-    /// # Errors
-    /// The API server does not answer.
     pub(crate) async fn role(
         &self,
         client: &Identity,
@@ -417,9 +408,6 @@ impl Access {
     }
 
     /// Why an account or the members of a group may do something. Only `asking` has the groups of its issuer.
-    ///
-    /// # Errors
-    /// Damaged data, or Kubernetes does not answer.
     pub(crate) async fn explain(
         &self,
         asking: &Client,

@@ -59,9 +59,6 @@ impl Access {
     }
 
     /// The person whose session this is, or an anonymous client if it has ended.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn resume_session(&self, cookie: &str, address: IpAddr) -> Result<Arc<Client>, LoginError> {
         let anonymous = self.identify(None, address).await?;
         let resumed = anonymous.accounts.clone().and_then(|accounts| {

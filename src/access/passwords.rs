@@ -158,7 +158,7 @@ impl Queue {
 }
 
 impl Guess {
-    /// Whether the password matches the hash. Blocks.
+    /// Whether the password matches the hash. Keeps a processor busy, so it must not run on an async worker.
     fn is_right(&self) -> bool {
         let Self { password, hash, .. } = self;
         let parsed = PasswordHash::new(hash.as_deref().unwrap_or(NOBODY));

@@ -82,9 +82,6 @@ struct Answers {
 
 impl Access {
     /// The name of each issuer that offers a login, and the URL under which browsers must use this registry for it.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn sign_on_choices(&self) -> Result<Vec<(String, String)>, LoginError> {
         let accounts = self.accounts().await?;
         Ok(accounts
@@ -94,9 +91,6 @@ impl Access {
     }
 
     /// Begins a login. Returns where to send the browser, and the cookie that it must bring back.
-    ///
-    /// # Errors
-    /// The issuer offers no login, or does not answer.
     pub(crate) async fn begin_sign_on(&self, name: &str, next: String) -> Result<(Url, String), LoginError> {
         let accounts = self.accounts().await?;
         let (issuer, login) = accounts.logins().find(|(issuer, _)| issuer.name == name).ok_or_else(no_such_issuer)?;
@@ -128,9 +122,6 @@ impl Access {
     }
 
     /// The login in a browser's cookie that a callback from the issuer `name` belongs to.
-    ///
-    /// # Errors
-    /// This browser has not begun it.
     pub(crate) fn begun_sign_on(
         &self,
         name: &str,
@@ -146,9 +137,6 @@ impl Access {
     }
 
     /// Finishes a login. Returns the person, and the page that they wanted to see.
-    ///
-    /// # Errors
-    /// The issuer refuses it or does not answer.
     pub(crate) async fn finish_sign_on(
         &self,
         begun: Begun,

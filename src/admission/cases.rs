@@ -67,9 +67,6 @@ impl Case {
     }
 
     /// The responses of both webhooks. Patches are plain JSON here, and not in base64.
-    ///
-    /// # Errors
-    /// The response cannot be serialized as JSON.
     pub(crate) fn play(&self) -> anyhow::Result<Value> {
         Ok(json!({
             "mutate": self.answer(Webhook::Mutate, &self.request)?,

@@ -58,9 +58,6 @@ impl Documents {
     }
 
     /// The revision of the last change to any document that decisions depend on.
-    ///
-    /// # Errors
-    /// The data is damaged.
     pub(super) fn changed(registry: &Registry) -> Result<u64, StorageError> {
         let kinds = [DocumentKind::Policy, DocumentKind::Settings, DocumentKind::Block, DocumentKind::Signer];
         kinds.iter().try_fold(0, |changed, kind| Ok(registry.kind_revision(*kind)?.max(changed)))
@@ -105,10 +102,7 @@ impl Documents {
     }
 
     /// Compiles what has changed, so that no review has to wait for it. Also compiles the access rules, which are the
-    /// other document with many patterns. Blocks.
-    ///
-    /// # Errors
-    /// The data is damaged.
+    /// other document with many patterns. Does blocking I/O.
     pub(super) fn prepare(&self, registry: &Registry, revision: u64) -> Result<(), StorageError> {
         self.in_force.access(registry)?;
         match self.at(registry, revision) {
@@ -119,9 +113,6 @@ impl Documents {
     }
 
     /// What would be in force if these documents were applied and deleted.
-    ///
-    /// # Errors
-    /// One of them is invalid.
     pub(crate) fn with(
         &self,
         mut compiled: Compiled,

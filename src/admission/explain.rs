@@ -149,9 +149,6 @@ pub(crate) async fn explained(
 }
 
 /// Explains the decision on an image in a pod. Its tag is replaced with a digest first, as the webhooks would do it.
-///
-/// # Errors
-/// The state cannot be read.
 fn explain(grounds: &Grounds<'_>, state: &AsOf<'_>, pod: &Subject, text: &str) -> Result<Explanation, StorageError> {
     let Grounds { facts, policies, now_ms, .. } = *grounds;
     let (decision, runs_as) = decide_pod(facts, policies, pod.clone())?;

@@ -34,7 +34,7 @@ impl Default for FormerTags {
 }
 
 impl FormerTags {
-    /// The block of an image that a tag has named until an applied revision. Blocks.
+    /// The block of an image that a tag has named until an applied revision. Does blocking I/O.
     pub(super) fn block_of(
         &self,
         registry: &Registry,

@@ -187,7 +187,7 @@ impl Lookups {
         self.failures.get(repository).cloned()
     }
 
-    /// Fetches the signatures of a manifest, if the repository has an upstream. Blocks.
+    /// Fetches the signatures of a manifest, if the repository has an upstream. Does blocking I/O.
     ///
     /// # Errors
     /// Why there may be more.

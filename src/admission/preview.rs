@@ -95,18 +95,12 @@ pub(crate) fn limits_age(policy: &Policy) -> bool {
 
 impl Admission {
     /// The settings for images, with all names of this registry.
-    ///
-    /// # Errors
-    /// They cannot be read.
     pub(crate) async fn image_rules(self: &Arc<Self>) -> Result<Arc<ImageRules>, HttpError> {
         let admission = self.clone();
         blocking_http(move || admission.decidable().map(|standing| standing.documents.rules)).await
     }
 
     /// The policies in force.
-    ///
-    /// # Errors
-    /// They cannot be read.
     pub(crate) async fn policies(self: &Arc<Self>) -> Result<Arc<Vec<Policy>>, HttpError> {
         let admission = self.clone();
         blocking_http(move || admission.decidable().map(|standing| standing.documents.policies)).await
@@ -137,9 +131,6 @@ impl Admission {
 
     /// Why a pod with a promoted image would be refused in a namespace under every name of its repository; `None` if it would be
     /// admitted. `host` is the name of this registry if the settings have none.
-    ///
-    /// # Errors
-    /// No decision is possible.
     pub(crate) async fn refusal_of_planned(
         self: &Arc<Self>,
         planned: PlannedImage,

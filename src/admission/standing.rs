@@ -35,7 +35,7 @@ pub(super) struct Standing {
 }
 
 impl Admission {
-    /// Reads the current data for decisions. `is_stale` says that there is no quorum to confirm it. Blocks.
+    /// Reads the current data for decisions. `is_stale` says that there is no quorum to confirm it. Does blocking I/O.
     pub(super) fn standing(&self, is_stale: bool) -> Standing {
         let revision = self.consensus.applied_index();
         let (documents, unreadable) = match self.documents.at(self.consensus.registry(), revision) {
@@ -52,7 +52,7 @@ impl Admission {
     }
 
     /// Calls `decide` with the current data, and again if the signatures that it read have changed in the meantime. Also returns
-    /// the reason if this node cannot decide anything. Blocks.
+    /// the reason if this node cannot decide anything. Does blocking I/O.
     pub(super) fn on_grounds<T>(
         &self,
         is_stale: bool,
@@ -74,7 +74,7 @@ impl Admission {
         }
     }
 
-    /// Why this node answers reviews with 503, if it does. Blocks.
+    /// Why this node answers reviews with 503, if it does. Does blocking I/O.
     pub(crate) fn unavailable(&self) -> Option<String> {
         let Standing { refusal, is_unavailable, .. } = self.standing(!self.consensus.quorum_reachable());
         refusal.filter(|_| is_unavailable)

@@ -62,9 +62,6 @@ pub(crate) struct WebhookAnswer {
 }
 
 /// Handles a call.
-///
-/// # Errors
-/// The state cannot be read.
 pub(crate) fn answer(webhook: Webhook, grounds: &Grounds<'_>, body: &[u8]) -> Result<Reply, StorageError> {
     let review = match Review::parse(body, grounds.facts.rules()) {
         Ok(review) => review,

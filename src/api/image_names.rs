@@ -63,9 +63,6 @@ impl NamedImage {
     }
 
     /// The image in the query parameter `image`.
-    ///
-    /// # Errors
-    /// As [`NamedImage::of`].
     pub(super) async fn in_query(node: &Node, request: &HttpRequest) -> Result<Self, HttpError> {
         let text = query(request, "image").ok_or_else(|| refused("the query parameter `image` is required"))?;
         Self::of(node, request, &text).await

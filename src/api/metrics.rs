@@ -20,7 +20,7 @@ pub(super) async fn metrics_page(node: web::Data<Node>) -> Result<HttpResponse, 
     Ok(HttpResponse::Ok().content_type("application/openmetrics-text; version=1.0.0; charset=utf-8").body(page))
 }
 
-/// The metrics of this node, read now. Blocks.
+/// The metrics of this node, read now. Does blocking I/O.
 fn page(node: &Node) -> String {
     let consensus = &node.consensus;
     let mut registry = Registry::with_prefix("flotilla");

@@ -110,9 +110,6 @@ pub(crate) enum Sort {
 
 impl Sort {
     /// Reads the parameter `sort`.
-    ///
-    /// # Errors
-    /// There is no such order.
     pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         let named = |text: &str| {
             let unknown = |_| HttpError::bad_request(Code::Unsupported, "sort must be name, size, growth or pushed");
@@ -151,9 +148,6 @@ fn sized(repository: RepositoryName, size: &RepositorySize, today: u64) -> Sized
 
 /// The `limit` first wanted repositories in this order, and the number of all of them. `sizes` reads a number of
 /// repositories after a name.
-///
-/// # Errors
-/// Damaged data.
 pub(crate) fn first_by(
     sizes: impl Fn(Option<&RepositoryName>, usize) -> Result<Vec<(RepositoryName, RepositorySize)>, StorageError>,
     now_ms: u64,

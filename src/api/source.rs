@@ -209,7 +209,7 @@ async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<w
     }
 }
 
-/// The changes up to an applied revision. Blocks.
+/// The changes up to an applied revision. Does blocking I/O.
 fn changes_after(
     offer: &Offer,
     asked: &FollowerQuery,
@@ -319,7 +319,7 @@ async fn source_documents(
     .await
 }
 
-/// Blocks.
+/// Does blocking I/O.
 fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
     let mut found = SourceDocuments { digests: offer.digests(offer.is_current())?, ..SourceDocuments::default() };
     if offer.is_current() {
@@ -330,7 +330,7 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
     Ok(found)
 }
 
-/// Blocks.
+/// Does blocking I/O.
 fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, StorageError> {
     let mut found = SourceDocuments::default();
     for name in names {

@@ -19,9 +19,6 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Blobs {
     /// Tries to make room for a blob or a manifest of `size` bytes. Apply decides whether there is enough.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn make_room(
         &self,
         repository: &RepositoryName,

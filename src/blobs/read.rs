@@ -95,10 +95,7 @@ impl Blobs {
         }
     }
 
-    /// Counts a blob that this node has held, if something else has deleted its file. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// Counts a blob that this node has held, if something else has deleted its file. Does blocking I/O.
     pub(crate) fn note_if_vanished(&self, digest: &Digest) -> Result<(), StorageError> {
         let is_gone = self.tally().is_held(digest) && matches!(self.disk().size(digest), Ok(None));
         // Otherwise, it has just been collected.
@@ -156,9 +153,6 @@ impl Blobs {
     }
 
     /// Whether this node or another one that answers has a copy of a blob that is stored as a file.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn is_available(&self, digest: &Digest) -> Result<bool, StorageError> {
         if self.tally().is_held(digest) || self.consensus().registry().file_blob(digest)?.is_none() {
             return Ok(true);

@@ -70,9 +70,6 @@ pub(crate) struct Redundancy {
 
 impl Blobs {
     /// Makes bytes durable here, and begins to replicate them.
-    ///
-    /// # Errors
-    /// This node's disk failed.
     pub(crate) async fn store(
         &self,
         repository: &RepositoryName,
@@ -90,9 +87,6 @@ impl Blobs {
     }
 
     /// Reads a blob from any node, and begins to replicate it for a repository that needs more copies than it has.
-    ///
-    /// # Errors
-    /// It cannot be read, or this node's disk failed.
     pub(crate) async fn store_again(
         &self,
         repository: &RepositoryName,
@@ -273,9 +267,6 @@ impl Replication {
     }
 
     /// Waits until enough nodes have stored it durably. If some fail or are late, asks others.
-    ///
-    /// # Errors
-    /// Too few nodes stored it in time.
     async fn wait(&mut self) -> Result<(), BlobError> {
         let deadline = Instant::now() + COPY_TIMEOUT;
         let late = Instant::now() + TICK + Duration::from_millis(self.size / SENT_BYTES_PER_MS);

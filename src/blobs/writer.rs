@@ -59,9 +59,6 @@ impl StagingWriter {
     }
 
     /// Accepts a piece. Only waits while too much is queued, for this file or for all files together.
-    ///
-    /// # Errors
-    /// An earlier piece could not be written.
     pub(crate) async fn write(&mut self, piece: Bytes) -> Result<(), StorageError> {
         self.length += piece.len() as u64;
         let size = u32::try_from(piece.len().min(QUEUED_MAX)).unwrap_or(u32::MAX);
@@ -83,9 +80,6 @@ impl StagingWriter {
     }
 
     /// Waits until every accepted piece is in the file, though not yet durable.
-    ///
-    /// # Errors
-    /// A piece could not be written.
     pub(crate) async fn flush(&mut self) -> Result<(), StorageError> {
         self.join().await?;
         if !self.queue.lock().pieces.is_empty() {
@@ -96,9 +90,6 @@ impl StagingWriter {
     }
 
     /// Discards everything from `length` on, even after an error.
-    ///
-    /// # Errors
-    /// The file could not be truncated.
     pub(crate) async fn truncate(&mut self, length: u64) -> Result<(), StorageError> {
         self.queue.lock().pieces.clear();
         // Any failure was past `length`: the bytes before it were flushed at the end of their request.
@@ -140,9 +131,6 @@ impl StagingWriter {
     }
 
     /// [`StagingWriter::seal`] for a copy. It is not hashed if its checksums have the digest `sums`.
-    ///
-    /// # Errors
-    /// See [`StagingWriter::seal`].
     pub(crate) async fn seal_copy(mut self, digest: Digest, sums: Digest) -> Result<u64, SealError> {
         self.flush().await?;
         let staging = self.take()?;

@@ -40,7 +40,7 @@ pub(super) struct UpstreamList {
 
 impl UpstreamList {
     /// Up to `limit` tags after `after`, with those that are stored here if the list is partial; `None` if no tag is known
-    /// then. Blocks.
+    /// then. Does blocking I/O.
     pub(super) fn page(
         &self,
         stored: &Repository,

@@ -177,9 +177,6 @@ impl Fetcher {
     }
 
     /// Fetches a manifest that is not here yet, if its repository has an upstream, and the indexes in it that a review needs.
-    ///
-    /// # Errors
-    /// Those of the upstream.
     pub(crate) async fn look_up(&self, repository: &RepositoryName, reference: &str) -> Result<LookedUp, RemoteError> {
         let Some(cached) = self.cached(repository)? else { return Ok(LookedUp::default()) };
         let found = self.manifest(&cached, reference).await?;

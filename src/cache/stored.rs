@@ -81,7 +81,7 @@ impl Fetcher {
     }
 }
 
-/// See [`Fetcher::complete_version`]. Blocks.
+/// See [`Fetcher::complete_version`]. Does blocking I/O.
 fn complete_version(
     registry: &Registry,
     repository: &RepositoryName,

@@ -158,9 +158,6 @@ impl Fetcher {
 
     /// The manifest that the upstream of a repository has for a reference now; `None` if it has none, or if there is no upstream.
     /// Stores nothing.
-    ///
-    /// # Errors
-    /// The upstream does not answer.
     pub(crate) async fn manifest_at_upstream(
         &self,
         repository: &RepositoryName,

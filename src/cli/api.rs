@@ -145,9 +145,6 @@ impl Query {
     }
 
     /// Prints a response.
-    ///
-    /// # Errors
-    /// It cannot be serialized as JSON.
     pub(super) fn show<T: Serialize + DeserializeOwned>(
         &self,
         answer: &T,
@@ -185,9 +182,6 @@ impl Node {
 
     /// Sends a request to the first node that answers. `path` includes the query. There is no time limit for the
     /// response.
-    ///
-    /// # Errors
-    /// No node answered.
     pub(super) async fn open(
         &self,
         method: Method,
@@ -266,9 +260,6 @@ impl Node {
 
     /// The header that logs in to a node: with the name and password, or with a proof of the cluster secret, which is
     /// valid for a minute. `None` if there is neither, or if no node has asked for a login yet. Reads a file.
-    ///
-    /// # Errors
-    /// The cluster secret cannot be read.
     pub(super) fn authorization(&self, url: &Url) -> anyhow::Result<Option<HeaderValue>> {
         match &self.user {
             Some(user) => Ok(Some(HeaderValue::try_from(format!("Basic {}", STANDARD.encode(user.credentials())))?)),
@@ -303,9 +294,6 @@ impl Node {
     }
 
     /// A client that trusts the certificate of the node with this URL, with the settings that `configure` makes. Reads files.
-    ///
-    /// # Errors
-    /// The certificate authority cannot be read.
     pub(super) fn client_for(
         &self,
         url: &Url,
@@ -406,9 +394,6 @@ impl Node {
     }
 
     /// Sends a request and expects a success status.
-    ///
-    /// # Errors
-    /// No node answered, or the node reported an error.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -427,9 +412,6 @@ impl Node {
     }
 
     /// Like [`Self::get`], but tells whether a repeated request may succeed.
-    ///
-    /// # Errors
-    /// Those of [`Self::get`].
     pub(super) async fn page<T: DeserializeOwned>(&self, path: &str) -> Result<(T, Option<String>), Failure> {
         let answer = self.open(Method::GET, path, |request| request.timeout(LIMIT)).await;
         let answer = succeeded(answer.map_err(Failure::Temporary)?).await?;
@@ -476,9 +458,6 @@ fn next_of(link: &str) -> Option<String> {
 }
 
 /// Runs a subcommand that uses the network.
-///
-/// # Errors
-/// Those of the subcommand.
 pub(super) fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }

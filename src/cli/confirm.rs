@@ -6,9 +6,6 @@ use std::io::{BufRead as _, BufReader, IsTerminal as _};
 use super::output::prompt;
 
 /// Asks a question. `None` if nobody can answer. If `is_piped`, standard input had other data.
-///
-/// # Errors
-/// The terminal cannot be read.
 pub(super) async fn ask(question: &'static str, is_piped: bool) -> anyhow::Result<Option<bool>> {
     let is_watched = std::io::stderr().is_terminal() && (is_piped || std::io::stdin().is_terminal());
     let Some(terminal) = is_watched.then(|| File::open("/dev/tty").ok()).flatten() else { return Ok(None) };

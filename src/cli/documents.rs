@@ -257,9 +257,6 @@ pub(super) fn reviving(request: RequestBuilder, revive_secrets: bool) -> Request
 }
 
 /// Prints the response to a change.
-///
-/// # Errors
-/// A node has not confirmed a block.
 pub(super) async fn show_changes(answer: Response, format: Format) -> anyhow::Result<()> {
     let changes = answer.json().await?;
     format.report(&changes)?;
@@ -274,9 +271,6 @@ pub(super) fn tell_warnings(ChangedDocument { document, warnings, .. }: &Changed
 }
 
 /// Prints changes for people.
-///
-/// # Errors
-/// A node has not confirmed a block.
 pub(super) fn tell_changes(
     DocumentChanges { changes, unconfirmed, unconfirmed_followers }: &DocumentChanges,
 ) -> anyhow::Result<()> {

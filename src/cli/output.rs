@@ -39,9 +39,6 @@ impl Format {
     }
 
     /// Prints a result as [`say_answer`] does.
-    ///
-    /// # Errors
-    /// It cannot be converted to JSON.
     pub(super) fn show<T: Serialize + DeserializeOwned>(
         self,
         result: &T,
@@ -51,9 +48,6 @@ impl Format {
     }
 
     /// With `--json`, prints the result of a command that tells people about it while it works.
-    ///
-    /// # Errors
-    /// It cannot be converted to JSON.
     pub(super) fn report(self, result: &impl Serialize) -> anyhow::Result<()> {
         if self.json { say_json(result) } else { Ok(()) }
     }
@@ -121,9 +115,6 @@ pub(super) fn say_document(text: &str) {
 }
 
 /// Prints the answer of a node as JSON, or as the lines that `text` makes of it. `text` only sees escaped fields.
-///
-/// # Errors
-/// The answer cannot be converted to JSON.
 pub(super) fn say_answer<T: Serialize + DeserializeOwned>(
     answer: &T,
     as_json: bool,
@@ -137,9 +128,6 @@ pub(super) fn say_answer<T: Serialize + DeserializeOwned>(
 }
 
 /// Prints a value as one line of JSON.
-///
-/// # Errors
-/// It cannot be converted to JSON.
 pub(super) fn say_json(value: &impl Serialize) -> anyhow::Result<()> {
     write_stdout(&escape::line(&serde_json::to_string(value)?));
     Ok(())

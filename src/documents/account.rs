@@ -78,9 +78,6 @@ impl User {
     }
 
     /// Parses the document.
-    ///
-    /// # Errors
-    /// It is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
         let user: Self = yaml(text)?;
         check(&user.name, &user.groups)?;
@@ -111,9 +108,6 @@ impl User {
     }
 
     /// The text of a user's document with another hash. Its comments are kept if possible.
-    ///
-    /// # Errors
-    /// The text is invalid.
     pub(crate) fn with_password(text: &str, hash: String) -> anyhow::Result<String> {
         let user = Self::parse(text)?;
         let replaced = text.replace(&user.password, &hash);
@@ -142,9 +136,6 @@ impl Robot {
     }
 
     /// Parses the document.
-    ///
-    /// # Errors
-    /// It is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidDocument> {
         let robot: Self = yaml(text)?;
         check(&robot.name, &robot.groups)?;

@@ -87,9 +87,6 @@ pub(crate) async fn addition(
 }
 
 /// The next part of the records, after an account; empty at the end.
-///
-/// # Errors
-/// Damaged data.
 pub(crate) async fn records_after(
     consensus: &Consensus,
     after: String,
@@ -158,7 +155,7 @@ pub(crate) async fn adopt(consensus: &Consensus) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Completes a change with its documents, and with what these say about secrets. Blocks.
+/// Completes a change with its documents, and with what these say about secrets. Does blocking I/O.
 fn describe(
     registry: &Registry,
     documents: DocumentBatch,

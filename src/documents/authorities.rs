@@ -7,9 +7,6 @@ use rustls::RootCertStore;
 use crate::values::pem::Pem;
 
 /// The certificates in a `ca` that was checked before it was stored.
-///
-/// # Errors
-/// They are not valid.
 pub(crate) fn certificates(ca: Option<&str>) -> reqwest::Result<Vec<Certificate>> {
     let pem = ca.and_then(|ca| Pem::parse(ca.as_bytes()).ok());
     let found = pem.and_then(|pem| pem.certificates().ok()).unwrap_or_default();

@@ -248,9 +248,6 @@ pub(crate) fn has_registry(image: &str) -> bool {
 }
 
 /// Reads the reason for a block.
-///
-/// # Errors
-/// It is empty or too long.
 pub(crate) fn reason(text: &str) -> Result<String, String> {
     let text = text.trim();
     match (1..=REASON_MAX).contains(&text.chars().count()) && !text.contains(char::is_control) {

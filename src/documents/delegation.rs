@@ -39,8 +39,6 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// # Errors
-    /// A field is invalid.
     pub(super) fn new(name: Option<String>, delegations: Option<Vec<Delegation>>) -> Result<Self, InvalidDocument> {
         let refused = |reason: String| Err(InvalidDocument(reason));
         let is_new = name.is_some() || delegations.is_some();

@@ -77,9 +77,6 @@ impl Demand {
     }
 
     /// Reads the requirement `attested`.
-    ///
-    /// # Errors
-    /// As [`Demand::signed`].
     pub(super) fn attested(Attested { kind, by, max_age }: Attested) -> Result<Self, String> {
         let max_age = max_age
             .as_deref()
@@ -95,9 +92,6 @@ impl Demand {
 }
 
 /// Reads the type of a statement: a URI, or one of cosign's short names.
-///
-/// # Errors
-/// It is neither.
 pub(crate) fn statement_type(text: &str) -> Result<String, String> {
     let text = text.trim();
     match SHORT_NAMES.iter().find(|(short, _)| *short == text) {

@@ -20,9 +20,6 @@ pub(crate) struct ImageRules {
 
 impl ImageRules {
     /// Reads the settings document.
-    ///
-    /// # Errors
-    /// This release does not understand the document.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         Settings::parse(text).map(|settings| Self::of(&settings)).map_err(|error| error.to_string())
     }

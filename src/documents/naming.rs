@@ -5,9 +5,6 @@ use serde_json::Value;
 use super::{Document, InvalidDocument, parse_stored, split, yaml};
 
 /// As [`parse_stored`], but errors and flaws begin with the document, and with the field if only its line is known.
-///
-/// # Errors
-/// A document is invalid.
 pub(crate) fn parse_with_names(text: &str) -> Result<Vec<Document>, InvalidDocument> {
     let mut documents = parse_stored(text).map_err(|invalid| named(text, invalid))?;
     for Document { name, flaw, .. } in &mut documents {

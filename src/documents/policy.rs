@@ -212,9 +212,6 @@ impl Policy {
 
     /// Reads a policy. If it `is_new`, each pattern must be able to match an image. Earlier releases accepted more, and a
     /// stored policy that is not understood would deny everything.
-    ///
-    /// # Errors
-    /// As [`Policy::parse`].
     pub(super) fn read(document: &str, revision: u64, is_new: bool) -> Result<Self, InvalidDocument> {
         let policy: ImagePolicy = yaml(document)?;
         at_most(policy.namespaces.len(), "namespaces")?;

@@ -33,7 +33,7 @@ impl References {
         self.defines.extend(names.into_iter().map(|name| format!("{what}:{name}")));
     }
 
-    /// Warnings about patterns that name a folder of repositories, and so match none of them. Blocks.
+    /// Warnings about patterns that name a folder of repositories, and so match none of them. Does blocking I/O.
     pub(crate) fn folders(&self, registry: &Registry) -> Result<Vec<String>, StorageError> {
         let mut warnings = Vec::new();
         let names = self.repositories.iter().filter_map(|(place, pattern)| Some((place, pattern.parse().ok()?)));

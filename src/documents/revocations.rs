@@ -119,10 +119,7 @@ impl Revocations {
         records
     }
 
-    /// Whether the document has anything that the rows of the state lack. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// Whether the document has anything that the rows of the state lack. Does blocking I/O.
     pub(crate) fn adds_to(&self, registry: &Registry) -> Result<bool, StorageError> {
         for (account, record) in self.records() {
             if record.revoked_ms > registry.ended_record(&account)?.revoked_ms {
@@ -138,9 +135,6 @@ impl Revocations {
     }
 
     /// The text of the document with one more revocation.
-    ///
-    /// # Errors
-    /// It cannot be written as YAML.
     pub(crate) fn text_with(&self, name: &str, now_ms: u64) -> anyhow::Result<String> {
         let mut new = self.clone();
         let last_ms = new.users.entry(name.to_lowercase()).or_default();
@@ -149,9 +143,6 @@ impl Revocations {
     }
 
     /// The text of this document with those entries of the one in force that it lacks; `None` if it has them all.
-    ///
-    /// # Errors
-    /// It cannot be written as YAML.
     pub(crate) fn text_keeping(mut self, in_force: &Self, now_ms: u64) -> anyhow::Result<Option<String>> {
         let before = self.clone();
         for (name, time_ms) in &in_force.users {
@@ -163,9 +154,6 @@ impl Revocations {
     }
 
     /// The text of the document with these fingerprints; `None` if it has them all.
-    ///
-    /// # Errors
-    /// It cannot be written as YAML.
     pub(super) fn text_declaring(mut self, fingerprints: &[String]) -> anyhow::Result<Option<String>> {
         if self.add_declared(fingerprints) { self.text().map(Some) } else { Ok(None) }
     }
@@ -221,10 +209,7 @@ pub(crate) fn revocations_name() -> DocumentName {
     DocumentName::default_of(DocumentKind::Revocations)
 }
 
-/// The text that readers get for the document, whose stored text may be missing; `None` if there is nothing to read. Blocks.
-///
-/// # Errors
-/// Damaged data.
+/// The text that readers get for the document, whose stored text may be missing; `None` if there is nothing to read. Does blocking I/O.
 pub(crate) fn shown_text(registry: &Registry, stored: Option<String>) -> Result<Option<String>, StorageError> {
     // The rows lack what an unreadable text says, and whoever corrects it needs to see it.
     let is_unreadable = stored.as_deref().is_some_and(|text| Revocations::parse(text).is_err());

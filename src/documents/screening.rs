@@ -31,10 +31,7 @@ pub(crate) struct Screened {
 }
 
 impl Screened {
-    /// Applies the rule for secrets to a change. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// Applies the rule for secrets to a change. Does blocking I/O.
     pub(crate) fn new(
         registry: &Registry,
         documents: Vec<Document>,

@@ -24,7 +24,7 @@ pub(super) struct SecretHistory {
 }
 
 impl SecretHistory {
-    /// Reads all versions of all accounts. Blocks.
+    /// Reads all versions of all accounts. Does blocking I/O.
     pub(super) fn read(registry: &Registry) -> Result<Self, StorageError> {
         let mut history = Self::default();
         let mut revocations = EndedRecords::new();

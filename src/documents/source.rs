@@ -64,18 +64,13 @@ impl From<anyhow::Error> for SyncError {
 }
 
 impl DocumentSource {
-    /// # Errors
-    /// The name would not fit into a comment.
     pub(crate) fn new(name: &str) -> Result<Self, String> {
         let is_valid =
             (1..=NAME_MAX).contains(&name.len()) && name.trim() == name && crate::values::escape::line(name) == name;
         is_valid.then(|| Self(name.to_owned())).ok_or_else(|| format!("a source is one line of 1 to {NAME_MAX} bytes"))
     }
 
-    /// Compares the declared documents with those in force. `is_copy` says which are being copied from another site. Blocks.
-    ///
-    /// # Errors
-    /// A document cannot come from a source.
+    /// Compares the declared documents with those in force. `is_copy` says which are being copied from another site. Does blocking I/O.
     pub(crate) fn plan(
         &self,
         registry: &Registry,
@@ -118,10 +113,7 @@ impl DocumentSource {
 }
 
 /// The document `revocations` with the tokens and passwords in these documents; `None` if it has them all. Until an upgrade is
-/// complete, this is how earlier releases recognize them once they have ended. Blocks.
-///
-/// # Errors
-/// The document in force is unreadable.
+/// complete, this is how earlier releases recognize them once they have ended. Does blocking I/O.
 pub(crate) fn declaring(registry: &Registry, documents: &[Document]) -> Result<Option<Document>, SyncError> {
     let secrets = documents.iter().filter_map(|document| secrets_in(&document.name, &document.text)).flatten();
     let fingerprints = Vec::from_iter(secrets.map(|secret| secret.named.to_string()));
@@ -133,10 +125,7 @@ pub(crate) fn declaring(registry: &Registry, documents: &[Document]) -> Result<O
 }
 
 /// Takes those accounts out of a backup that would end a valid secret which a source declares. The source is newer, and could
-/// never bring it back. Blocks.
-///
-/// # Errors
-/// Damaged data.
+/// never bring it back. Does blocking I/O.
 pub(crate) fn keep_declared_secrets(
     registry: &Registry,
     restored: &mut Vec<Document>,
@@ -158,7 +147,7 @@ pub(crate) fn keep_declared_secrets(
     Ok(kept)
 }
 
-/// The declared accounts that take a password or token over from one that is deleted. Blocks.
+/// The declared accounts that take a password or token over from one that is deleted. Does blocking I/O.
 fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName>, StorageError> {
     let mut freed = BTreeSet::new();
     for name in &plan.deleted {

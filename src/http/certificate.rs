@@ -154,7 +154,7 @@ impl ClientCertVerifier for Callers {
 }
 
 impl PortCertificate {
-    /// Reads the files, or issues a certificate. Blocks.
+    /// Reads the files, or issues a certificate. Does blocking I/O.
     ///
     /// # Errors
     /// A file cannot be read or does not contain a certificate or key, or the key does not match the certificate.
@@ -162,10 +162,7 @@ impl PortCertificate {
         Ok(Self { current: RwLock::new(Current::read(&source, BTreeSet::new())?), source })
     }
 
-    /// Makes an issued certificate valid for these addresses of Services, without waiting for DNS. Blocks.
-    ///
-    /// # Errors
-    /// The certificate cannot be issued.
+    /// Makes an issued certificate valid for these addresses of Services, without waiting for DNS. Does blocking I/O.
     pub(crate) fn add_services(&self, mut addresses: BTreeSet<String>) -> anyhow::Result<()> {
         addresses.extend(self.current.read().services.clone());
         let issued = Current::read(&self.source, addresses)?;

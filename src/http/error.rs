@@ -443,9 +443,6 @@ where
 }
 
 /// [`blocking_http`] for a request that has already waited for its turn.
-///
-/// # Errors
-/// As there.
 pub(crate) async fn blocking_in_turn<T, E>(
     turn: Option<turns::Turn>,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,

@@ -70,9 +70,6 @@ pub(crate) fn checked_repository(request: &HttpRequest) -> Option<RepositoryName
 
 /// Checks again that the client may send this request, because its body took a while to arrive. A user that was deleted
 /// in the meantime must not change anything.
-///
-/// # Errors
-/// It may not any more.
 pub(super) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> {
     // Other ports have no accounts.
     let Some(guard) = request.app_data::<web::Data<Guard>>() else { return Ok(()) };

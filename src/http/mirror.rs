@@ -46,9 +46,6 @@ impl Mirror {
 
     /// The repository here; `None` if the image belongs to another registry, and no upstream covers it. `url` is the one
     /// that the client used.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(super) fn find(
         &self,
         namespace: &str,

@@ -29,9 +29,6 @@ pub(crate) fn answer(revision: u64, freshness: Freshness) -> HttpResponseBuilder
 pub(crate) struct NotOne;
 
 /// The value of a header that may appear at most once.
-///
-/// # Errors
-/// It appears more than once, or is not text.
 pub(crate) fn only(request: &HttpRequest, name: HeaderName) -> Result<Option<String>, NotOne> {
     let mut values = request.headers().get_all(name);
     match (values.next(), values.next()) {

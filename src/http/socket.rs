@@ -38,9 +38,6 @@ enum Transport {
 
 impl Socket {
     /// Completes the handshake, if the port uses TLS.
-    ///
-    /// # Errors
-    /// The handshake failed or took too long.
     pub(crate) async fn accept(stream: TcpStream, seat: Seat, tls: Option<TlsAcceptor>) -> io::Result<Self> {
         let transport = match tls {
             None => Transport::Plain(stream),

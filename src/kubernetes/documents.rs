@@ -57,9 +57,6 @@ impl Declared {
 
 impl Installation {
     /// The declared documents as they are now; `None` if the StatefulSet names no ConfigMap.
-    ///
-    /// # Errors
-    /// The API server does not answer, or fails.
     pub(crate) async fn declaration(&self) -> anyhow::Result<Option<Declaration>> {
         let Some(name) = self.size().await?.and_then(|size| size.documents) else { return Ok(None) };
         let unread = |reason: &str| Declaration {
@@ -86,17 +83,11 @@ impl Installation {
     }
 
     /// What [`Installation::note_applied`] has noted last.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn noted_applied(&self) -> anyhow::Result<Option<AppliedNote>> {
         Ok(self.annotation(APPLIED_ANNOTATION).await?.and_then(|text| serde_json::from_str(&text).ok()))
     }
 
     /// Notes which documents were applied while an upgrade is not complete.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn note_applied(&self, note: &AppliedNote) -> anyhow::Result<()> {
         self.annotate(json!({APPLIED_ANNOTATION: serde_json::to_string(note)?})).await
     }

@@ -33,9 +33,6 @@ pub(crate) struct Installation {
 
 impl Installation {
     /// Connects to the API server. `None` outside of a pod.
-    ///
-    /// # Errors
-    /// The kubeconfig is invalid.
     pub(crate) async fn connect(name: &str, kubeconfig: Option<&Path>) -> anyhow::Result<Option<Self>> {
         let Some(client) = client(kubeconfig).await? else {
             tracing::warn!("kubernetes_release is set, but this is not a pod with a ServiceAccount");
@@ -128,9 +125,6 @@ impl Installation {
     }
 
     /// The id of the cluster that this installation formed; `None` before that.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn cluster(&self) -> anyhow::Result<Option<String>> {
         let name = self.cluster_map();
         let found = match self.config_maps().get_opt(&name).await {
@@ -142,9 +136,6 @@ impl Installation {
 
     /// The IP addresses of the Service for clients, and of the one for this pod alone if it has one. DNS may
     /// still have those of an earlier installation.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn service_addresses(&self, pod: &str) -> anyhow::Result<BTreeSet<String>> {
         let services = Api::<Service>::default_namespaced(self.client.clone());
         let both = try_join(services.get_opt(&self.name), services.get_opt(pod));
@@ -154,9 +145,6 @@ impl Installation {
 
     /// Records the id of the cluster, so that empty nodes never form another one, and the certificate authority, for
     /// clients to trust.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(super) async fn keep_cluster(&self, cluster_id: Uuid, authority: &str) -> anyhow::Result<()> {
         let name = self.cluster_map();
         let data = BTreeMap::from([

@@ -57,9 +57,6 @@ pub(crate) struct MirrorWatch {
 impl MirrorWatch {
     /// Starts to watch, and waits for the first answers or failures. `hosts` are those of the nodes; of these, the Services
     /// of the release are watched. Their names say in which namespace it is.
-    ///
-    /// # Errors
-    /// This is not a pod with a token.
     pub(crate) async fn start(release: &str, hosts: impl Iterator<Item = &str>) -> anyhow::Result<Self> {
         let mut config = Config::incluster().context("this is not a pod with the token of a ServiceAccount")?;
         config.connect_timeout = Some(ANSWER_LIMIT);

@@ -215,9 +215,6 @@ async fn read_kubeconfig(file: &Path) -> anyhow::Result<Config> {
 impl Kubernetes {
     /// Connects as this file says, or as the ServiceAccount of this pod. `None` outside of a pod, and in pods that have
     /// no token. `release` is the name of this installation, if it is one.
-    ///
-    /// # Errors
-    /// The file is invalid.
     pub(crate) async fn connect(file: Option<&Path>, release: Option<&str>) -> anyhow::Result<Option<Self>> {
         let Some(config) = configuration(file).await? else { return Ok(None) };
         let mut for_lists = config.clone();
@@ -239,9 +236,6 @@ impl Kubernetes {
     }
 
     /// The public keys for the tokens of ServiceAccounts, as a JSON Web Key Set.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn token_keys(&self) -> anyhow::Result<String> {
         Ok(self.client.request_text(http::Request::get("/openid/v1/jwks").body(Vec::new())?).await?)
     }

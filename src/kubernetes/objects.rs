@@ -133,9 +133,6 @@ pub(super) fn objects_in<'a>(page: &'a Value, path: &str) -> anyhow::Result<&'a 
 }
 
 /// Reads an object or one page of a list. Repeats the request if that may help.
-///
-/// # Errors
-/// The API server does not answer, or refuses.
 pub(super) async fn get(client: &Client, path: &str, query: &str) -> anyhow::Result<Value> {
     let mut attempt = 0;
     loop {

@@ -60,9 +60,6 @@ impl Installation {
     }
 
     /// The pod with this name, if it exists.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(super) async fn read_pod(&self, name: &str) -> anyhow::Result<Option<PodState>> {
         let found = self.pods().get_opt(name).await.with_context(|| format!("cannot read the pod {name}"))?;
         Ok(found.map(PodState::from))
@@ -70,9 +67,6 @@ impl Installation {
 
     /// Sets the `Ready` condition of a pod to false. Returns `false` if the pod has changed since it was read, for example
     /// because its kubelet is alive and has restarted it.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(super) async fn mark_pod(
         &self,
         name: &str,
@@ -88,9 +82,6 @@ impl Installation {
     }
 
     /// Checks that this account may read and mark a pod, without changing it.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(super) async fn may_mark_pod(&self, name: &str) -> anyhow::Result<()> {
         self.read_pod(name).await?;
         self.patch_pod_status(name, &PatchParams::default().dry_run(), json!({})).await.map(drop)

@@ -77,9 +77,6 @@ impl ListAnswers {
 
 impl Kubernetes {
     /// Remembers how the request for a list has ended, and returns whether it was refused.
-    ///
-    /// # Errors
-    /// It has failed for another reason.
     pub(super) fn was_refused(&self, list: &ImageList, listed: anyhow::Result<()>) -> anyhow::Result<bool> {
         let mut answers = self.list_answers.lock();
         match listed {

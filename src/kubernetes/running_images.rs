@@ -22,9 +22,6 @@ pub(crate) struct MentionedImages {
 
 impl MentionedImages {
     /// Adds those of a pod or workload.
-    ///
-    /// # Errors
-    /// There are too many.
     pub(super) fn add(&mut self, object: &Value) -> anyhow::Result<()> {
         add_images(object, &mut self.references);
         for list in ["containers", "initContainers", "ephemeralContainers"] {

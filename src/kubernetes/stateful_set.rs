@@ -44,9 +44,6 @@ impl Installation {
     }
 
     /// The size of the StatefulSet; `None` if it is being deleted, or if this account may not read it.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn size(&self) -> anyhow::Result<Option<Size>> {
         // A node that stops waits for this, and the client would repeat a limited request for minutes.
         let found = timeout(ANSWER_LIMIT, self.stateful_sets().get_opt(&self.name)).await;
@@ -68,9 +65,6 @@ impl Installation {
     ///
     /// An expanded claim is larger than the template, which cannot change. A template is larger if the StatefulSet was
     /// replaced, and the claim cannot be expanded. So the larger one counts.
-    ///
-    /// # Errors
-    /// The API server does not answer.
     pub(crate) async fn volume_bytes(&self, pod: &str) -> anyhow::Result<Option<u64>> {
         static WARNED: [Once; 2] = [Once::new(), Once::new()];
         let set = if_allowed(self.stateful_sets().get_opt(&self.name).await, "StatefulSet", &WARNED[0]);
@@ -88,9 +82,6 @@ impl Installation {
     }
 
     /// Checks that this account may scale the StatefulSet, without scaling it.
-    ///
-    /// # Errors
-    /// It may not, or the API server does not answer.
     pub(crate) async fn check_may_resize(&self) -> anyhow::Result<()> {
         let dry_run = PatchParams::default().dry_run();
         let nothing = Patch::Merge(json!({}));
@@ -105,9 +96,6 @@ impl Installation {
     }
 
     /// Changes the number of pods.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn scale(&self, replicas: usize) -> anyhow::Result<()> {
         let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
         let scaled = self.stateful_sets().patch_scale(&self.name, &PatchParams::default(), &patch).await;
@@ -115,9 +103,6 @@ impl Installation {
     }
 
     /// Deletes the volume of a pod. Kubernetes keeps it until the pod has ended.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn delete_volume(&self, ordinal: usize) -> anyhow::Result<()> {
         let name = format!("data-{}", self.pod(ordinal));
         let claims = Api::<PersistentVolumeClaim>::default_namespaced(self.client.clone());
@@ -128,9 +113,6 @@ impl Installation {
     }
 
     /// Creates an Event of the StatefulSet.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn report(&self, notice: &Notice, time_ms: u64) -> anyhow::Result<()> {
         let namespace = self.client.default_namespace();
         // Without the uid, `kubectl describe` would not show the Event.

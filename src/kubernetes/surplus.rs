@@ -15,9 +15,6 @@ pub(crate) type SurplusIds = BTreeMap<usize, Vec<String>>;
 
 impl Installation {
     /// Replaces the notes for these pods. Those of pods without a member stay.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn note_surplus(&self, pods: &SurplusIds) -> anyhow::Result<()> {
         let note = |ids: &Vec<String>| if ids.is_empty() { Value::Null } else { json!(ids.join(",")) };
         let notes = pods.iter().map(|(ordinal, ids)| (format!("{ANNOTATION}{ordinal}"), note(ids)));
@@ -25,9 +22,6 @@ impl Installation {
     }
 
     /// Whether the node with this id was surplus when it was last a member.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn was_surplus(&self, pod: &str, id: &str) -> anyhow::Result<bool> {
         let ordinal = self.ordinal(pod).context("this node is not named like a pod of its StatefulSet")?;
         let ids = self.annotation(&format!("{ANNOTATION}{ordinal}")).await?.unwrap_or_default();

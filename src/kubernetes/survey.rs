@@ -171,9 +171,6 @@ impl Kubernetes {
     }
 
     /// The platforms of the machines, such as `linux/amd64`.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(crate) async fn platforms(&self) -> anyhow::Result<Vec<String>> {
         Ok(self.platforms.get(Age::NewIfCheap, || self.clone().list_platforms()).await?.to_vec())
     }

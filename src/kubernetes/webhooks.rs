@@ -15,9 +15,6 @@ const CONFIGURATIONS: [&str; 2] = ["mutatingwebhookconfigurations", "validatingw
 impl Installation {
     /// Puts the authority into the webhook configurations that lack it. Never creates one: whoever deleted it wants pods
     /// to start without being checked.
-    ///
-    /// # Errors
-    /// The API server does not answer, or refuses.
     pub(super) async fn keep_webhooks_trusted(&self, authority: &str) -> anyhow::Result<()> {
         for kind in CONFIGURATIONS {
             let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}/{}", self.name);

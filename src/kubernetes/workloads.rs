@@ -53,9 +53,6 @@ impl fmt::Display for ForbiddenLists {
 
 impl Workloads {
     /// The images with their users.
-    ///
-    /// # Errors
-    /// The survey is incomplete.
     pub(crate) fn survey(&self) -> anyhow::Result<&Survey> {
         self.forbidden.check_workloads()?;
         self.survey.check_size().map(|()| &self.survey)
@@ -78,9 +75,6 @@ impl Kubernetes {
     }
 
     /// [`Workloads::forbidden`], without reading all objects.
-    ///
-    /// # Errors
-    /// As [`Kubernetes::workloads`].
     pub(crate) async fn forbidden_lists(&self) -> anyhow::Result<ForbiddenLists> {
         let mut refused = Vec::new();
         for list in &WITH_IMAGES {

@@ -103,9 +103,6 @@ pub(crate) struct PeerClient {
 
 impl PeerClient {
     /// Creates the HTTP clients. Nothing is connected yet.
-    ///
-    /// # Errors
-    /// The TLS library could not be set up.
     pub(crate) fn new(dialer: &Dialer) -> Result<Self, reqwest::Error> {
         let builder = || {
             dialer

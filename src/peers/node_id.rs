@@ -11,7 +11,7 @@ const FILE: &str = "node.id";
 const CLUSTER_FILE: &str = "cluster.id";
 const FORMER_CLUSTER_FILE: &str = "former-cluster.id";
 
-/// The id of the node whose data is in `dir`. Creates an id if the node has no data yet. Blocks.
+/// The id of the node whose data is in `dir`. Creates an id if the node has no data yet. Does blocking I/O.
 pub(crate) fn load_or_make(dir: &Path) -> anyhow::Result<NodeId> {
     let path = dir.join(FILE);
     match durable_file::read(&path)? {
@@ -22,7 +22,7 @@ pub(crate) fn load_or_make(dir: &Path) -> anyhow::Result<NodeId> {
     }
 }
 
-/// Gives the node another id. Blocks.
+/// Gives the node another id. Does blocking I/O.
 pub(crate) fn renew(dir: &Path) -> anyhow::Result<NodeId> {
     let id = rand::random_range(1..1u64 << 48);
     durable_file::write_atomically(&dir.join(FILE), format!("{id:012x}\n").as_bytes())?;
@@ -30,7 +30,7 @@ pub(crate) fn renew(dir: &Path) -> anyhow::Result<NodeId> {
 }
 
 /// The cluster that the data in `dir` belongs to, if that is known. The state contains it too, but reaches the disk
-/// later. Blocks.
+/// later. Does blocking I/O.
 pub(crate) fn cluster_of(dir: &Path) -> anyhow::Result<Option<Uuid>> {
     read_cluster(&dir.join(CLUSTER_FILE))
 }
@@ -45,7 +45,7 @@ fn damaged(path: &Path, how: &str) -> anyhow::Error {
     StorageError::corrupt(format!("{} {how}", path.display())).into()
 }
 
-/// Stores which cluster the data in `dir` belongs to. Blocks.
+/// Stores which cluster the data in `dir` belongs to. Does blocking I/O.
 pub(crate) fn keep_cluster(dir: &Path, cluster_id: Uuid) -> anyhow::Result<()> {
     if cluster_of(dir)? != Some(cluster_id) {
         durable_file::write_atomically(&dir.join(CLUSTER_FILE), format!("{cluster_id}\n").as_bytes())?;
@@ -53,12 +53,12 @@ pub(crate) fn keep_cluster(dir: &Path, cluster_id: Uuid) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Forgets which cluster the data in `dir` belongs to. Blocks.
+/// Forgets which cluster the data in `dir` belongs to. Does blocking I/O.
 pub(crate) fn forget_cluster(dir: &Path) -> anyhow::Result<()> {
     remove(&dir.join(CLUSTER_FILE))
 }
 
-/// Forgets which cluster the data in `dir` belongs to, but remembers it as the former one. Blocks.
+/// Forgets which cluster the data in `dir` belongs to, but remembers it as the former one. Does blocking I/O.
 pub(crate) fn leave_cluster(dir: &Path) -> anyhow::Result<()> {
     if let Some(cluster_id) = cluster_of(dir)? {
         durable_file::write_atomically(&dir.join(FORMER_CLUSTER_FILE), format!("{cluster_id}\n").as_bytes())?;
@@ -66,7 +66,7 @@ pub(crate) fn leave_cluster(dir: &Path) -> anyhow::Result<()> {
     forget_cluster(dir)
 }
 
-/// The cluster from which the data in `dir` was recovered. Blocks.
+/// The cluster from which the data in `dir` was recovered. Does blocking I/O.
 pub(crate) fn former_cluster_of(dir: &Path) -> anyhow::Result<Option<Uuid>> {
     read_cluster(&dir.join(FORMER_CLUSTER_FILE))
 }

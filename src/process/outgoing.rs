@@ -36,7 +36,7 @@ pub(crate) fn client(
     Ok(client)
 }
 
-/// Whether the system has no authorities, for a library that builds its own clients and would fail. Blocks.
+/// Whether the system has no authorities, for a library that builds its own clients and would fail. Does blocking I/O.
 pub(crate) fn system_has_no_authorities() -> bool {
     client(Vec::new(), |builder| builder).is_ok() && LACKS_AUTHORITIES.load(Ordering::Relaxed)
 }

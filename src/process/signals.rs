@@ -21,9 +21,6 @@ pub(crate) fn end_first_process() {
 }
 
 /// Listens for both signals from now on. The token is cancelled by the first one, so it counts however late somebody looks.
-///
-/// # Errors
-/// A handler cannot be installed.
 pub(crate) fn stop_request() -> anyhow::Result<CancellationToken> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?;

@@ -310,7 +310,7 @@ struct OtherVersion {
 
 impl OtherVersion {
     /// What becomes of the document here, and whether all of this version could be read. Unless it `replaces` a copy, a block or a
-    /// list of revocations here keeps what it forbids. Blocks.
+    /// list of revocations here keeps what it forbids. Does blocking I/O.
     fn copied(self, here: &Offer, selection: Selection, replaces: bool, now_ms: u64) -> anyhow::Result<(Copied, bool)> {
         let own = here.stored_text(&self.name)?;
         let is_block = self.name.kind() == DocumentKind::Block;
@@ -364,7 +364,7 @@ fn revocations(registry: &Registry, text: String, own: Option<&str>, now_ms: u64
     Ok(theirs.text_keeping(&Revocations::parse(own)?, now_ms)?.or(Some(text)))
 }
 
-/// What the records of the other site add to those here. Blocks.
+/// What the records of the other site add to those here. Does blocking I/O.
 fn new_records(registry: &Registry, offered: EndedRecords) -> Result<EndedRecords, StorageError> {
     let mut found = EndedRecords::new();
     for (account, EndedRecord { revoked_ms, mut fingerprints }) in offered {

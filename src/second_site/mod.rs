@@ -127,7 +127,7 @@ impl SecondSites {
         self.consensus.level() >= level::SITES
     }
 
-    /// Blocks.
+    /// Does blocking I/O.
     fn declared(&self) -> Result<Vec<Declared>, StorageError> {
         let registry = self.consensus.registry();
         let mut all = Vec::new();

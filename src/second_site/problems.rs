@@ -20,10 +20,7 @@ const LAGS_AFTER: u64 = 5 * 60;
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 
 impl SecondSites {
-    /// The problems of all documents. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The problems of all documents. Does blocking I/O.
     pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
         let mut problems = Vec::new();
         for record in self.consensus.registry().follows()?.iter().filter(|it| it.role != FollowRole::Released) {

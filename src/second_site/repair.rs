@@ -92,7 +92,7 @@ impl SecondSites {
     }
 }
 
-/// Some of the wanted repositories that hold a digest. Blocks.
+/// Some of the wanted repositories that hold a digest. Does blocking I/O.
 fn holders(
     registry: &Registry,
     is_wanted: impl Fn(&RepositoryName) -> bool,

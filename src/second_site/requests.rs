@@ -79,9 +79,6 @@ impl SecondSites {
     }
 
     /// Checks a request of the Distribution API. Returns what [`SecondSites::explain`] needs if it reads from a followed repository.
-    ///
-    /// # Errors
-    /// Those of [`SecondSites::check_change`].
     pub(crate) fn check_request(&self, route: &Route, method: &Method) -> Result<Option<Box<FollowedRead>>, HttpError> {
         let Some(repository) = route.repository() else { return Ok(None) };
         if !method.is_safe() {

@@ -90,10 +90,7 @@ impl SiteRole {
 }
 
 impl SecondSites {
-    /// The roles, for a backup. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The roles, for a backup. Does blocking I/O.
     pub(crate) fn roles(&self) -> Result<SiteRoles, StorageError> {
         Ok(SiteRoles { roles: self.consensus.registry().follows()?.into_iter().filter_map(SiteRole::of).collect() })
     }

@@ -239,10 +239,7 @@ impl SecondSites {
         self.maintenance.contacts().source(&record.name).filter(|heard| heard.contact.role_since == record.since)
     }
 
-    /// The status of each document, by name. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The status of each document, by name. Does blocking I/O.
     pub(crate) fn statuses(&self) -> Result<Vec<FollowStatus>, StorageError> {
         self.declared()?.iter().map(|declared| self.status_of_document(declared)).collect()
     }
@@ -259,7 +256,7 @@ impl SecondSites {
         })
     }
 
-    /// Registers the revision and the lag of each. Blocks.
+    /// Registers the revision and the lag of each. Does blocking I/O.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let statuses = self.statuses().unwrap_or_default();
         let mut add = |name: &str, help: &str, value: fn(&FollowStatus) -> u64| {

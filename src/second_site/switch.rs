@@ -146,10 +146,7 @@ impl SecondSites {
         }
     }
 
-    /// The documents that are copies, each with the `follow` document that copies it. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The documents that are copies, each with the `follow` document that copies it. Does blocking I/O.
     pub(crate) fn copies(&self) -> Result<BTreeMap<DocumentName, DocumentName>, StorageError> {
         let registry = self.consensus.registry();
         let mut copies = BTreeMap::new();

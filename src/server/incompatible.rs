@@ -21,9 +21,6 @@ pub(crate) fn is_reason(problem: &anyhow::Error) -> bool {
 }
 
 /// Answers the probes on the client port until the process is told to stop: alive, but not ready for this reason.
-///
-/// # Errors
-/// The port cannot be served.
 pub(crate) async fn explain(
     listener: TcpListener,
     certificate: Option<Arc<PortCertificate>>,

@@ -282,7 +282,7 @@ fn first_policies(config: &AdmissionConfig) -> anyhow::Result<Option<Vec<Documen
     config.policies.as_deref().map(documents::initial_policies::read).transpose().context("admission.policies")
 }
 
-/// The certificate of a port: from its files, or else from the cluster's authority. Blocks.
+/// The certificate of a port: from its files, or else from the cluster's authority. Does blocking I/O.
 fn certificate(
     files: Option<TlsFiles>,
     config: &Config,
@@ -307,7 +307,7 @@ async fn add_service_addresses(
     }
 }
 
-/// The certificate of the client port; `None` without HTTPS. Blocks.
+/// The certificate of the client port; `None` without HTTPS. Does blocking I/O.
 fn client_certificate(config: &Config, secret: &ClusterSecret) -> anyhow::Result<Option<Arc<PortCertificate>>> {
     config.tls.enabled.then(|| certificate(config.tls.files(), config, secret)).transpose().context("tls")
 }

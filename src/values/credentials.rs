@@ -62,7 +62,7 @@ pub(crate) enum NoCredentials {
 }
 
 impl DockerConfig {
-    /// Reads a file, or the environment variable in `env:NAME`. Blocks.
+    /// Reads a file, or the environment variable in `env:NAME`. Does blocking I/O.
     pub(crate) fn read(source: &Path) -> anyhow::Result<Self> {
         let named = || source.display().to_string();
         let text = match source.to_str().and_then(|source| source.strip_prefix(IN_ENVIRONMENT)) {
@@ -187,7 +187,7 @@ pub(crate) fn check_source(source: &Path) -> Result<(), &'static str> {
 }
 
 /// Why the credentials in a source cannot be read on this machine, or the helper that it names for a host cannot run.
-/// Blocks.
+/// Does blocking I/O.
 ///
 /// `None` if [`check_source`] refuses it, because the error would repeat it.
 pub(crate) fn why_unreadable(source: &Path, host: &str) -> Option<anyhow::Error> {

@@ -25,9 +25,6 @@ pub(crate) fn lines(text: &str) -> Cow<'_, str> {
 }
 
 /// A copy of a value in which each text is one [`line()`]; `None` if that is already so.
-///
-/// # Errors
-/// The value cannot be converted to JSON and back.
 pub(crate) fn fields<T: Serialize + DeserializeOwned>(value: &T) -> serde_json::Result<Option<T>> {
     let written = serde_json::to_value(value)?;
     let escaped = in_json(&written);

@@ -114,9 +114,6 @@ pub(crate) struct Pem {
 
 impl Pem {
     /// Finds all blocks of a text.
-    ///
-    /// # Errors
-    /// It is not a text, or a block has no end.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, InvalidPem> {
         // Names beside the blocks may have another encoding, and line ends may be written as `\n`.
         let text = text::decode_lossy(bytes).replace("\\r", "").replace("\\n", "\n");
@@ -147,9 +144,6 @@ impl Pem {
     }
 
     /// All certificates, in their order.
-    ///
-    /// # Errors
-    /// There is none, or one is damaged.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, InvalidPem> {
         let found = self.blocks.iter().filter(|block| block.label == CERTIFICATE);
         let found: Vec<_> = found.map(|block| block.decoded().map(Into::into)).collect::<Result<_, _>>()?;
@@ -187,9 +181,6 @@ impl Pem {
     }
 
     /// The first private key that is not encrypted.
-    ///
-    /// # Errors
-    /// There is none, or it is damaged or encrypted.
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, InvalidPem> {
         let Some(block) = self.blocks.iter().filter(|block| block.is_key()).min_by_key(|block| block.is_encrypted())
         else {
@@ -213,10 +204,7 @@ fn add_lines(lines: &mut Vec<(usize, String)>, first: usize, text: &str) {
     lines.extend(found.map(|(number, line)| (number, line.to_owned())));
 }
 
-/// Reads a file. Blocks.
-///
-/// # Errors
-/// It cannot be read, is too large, or is not PEM.
+/// Reads a file. Does blocking I/O.
 pub(crate) fn read(file: &Path) -> anyhow::Result<Pem> {
     let bytes = text::read_bytes(file)?;
     Pem::parse(&bytes).with_context(|| file.display().to_string())
@@ -256,10 +244,7 @@ fn decodings(text: &str) -> impl Iterator<Item = Vec<u8>> {
     text.split('=').filter_map(|part| BASE64.decode(part.split_whitespace().collect::<String>()).ok())
 }
 
-/// Reads the certificates in a file. Blocks.
-///
-/// # Errors
-/// There is none, or one is damaged.
+/// Reads the certificates in a file. Does blocking I/O.
 pub(crate) fn certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     read(file)?.certificates().with_context(|| file.display().to_string())
 }

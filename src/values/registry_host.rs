@@ -19,9 +19,6 @@ pub(crate) struct InvalidRegistryHost(String);
 
 /// Returns the canonical form of `HOST[:PORT]`: lower case, without leading zeros in the port, without the port of
 /// HTTPS, IPv6 addresses in their shortest form, and IPv4-mapped ones as IPv4.
-///
-/// # Errors
-/// The text is not the name of a registry.
 pub(crate) fn canonical(text: &str) -> Result<String, InvalidRegistryHost> {
     let invalid = || InvalidRegistryHost(text.to_owned());
     let (host, port) = match text.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
@@ -59,9 +56,6 @@ pub(crate) fn canonical(text: &str) -> Result<String, InvalidRegistryHost> {
 }
 
 /// As [`canonical`], but all names of Docker Hub become `docker.io`.
-///
-/// # Errors
-/// As [`canonical`].
 pub(crate) fn registry_of(text: &str) -> Result<String, InvalidRegistryHost> {
     let host = canonical(text)?;
     Ok(if DOCKER_HUB_OTHERS.contains(&host.as_str()) { DOCKER_HUB.to_owned() } else { host })

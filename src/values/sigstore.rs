@@ -99,9 +99,6 @@ impl TrustedRoot {
     }
 
     /// Reads the text of a `trusted_root.json`.
-    ///
-    /// # Errors
-    /// It is not one, or could verify nothing.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         // The library panics without a provider. Every use of it begins here.
         let _ = crypto::install_default_provider(&Ring);

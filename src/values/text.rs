@@ -51,12 +51,12 @@ fn uniform(text: &str) -> String {
     text.trim_start_matches(BOM).replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n")
 }
 
-/// Reads a text file. Blocks.
+/// Reads a text file. Does blocking I/O.
 pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
     decode(&read_bytes(file)?).with_context(|| file.display().to_string())
 }
 
-/// Reads standard input to its end. Blocks.
+/// Reads standard input to its end. Does blocking I/O.
 pub(crate) fn read_stdin() -> anyhow::Result<String> {
     decode(&limited(std::io::stdin()).context("cannot read standard input")?).context("standard input")
 }

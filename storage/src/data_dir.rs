@@ -13,9 +13,6 @@ const FORMAT_FILE: &str = "format";
 
 /// Checks that this release can use a data directory, and records this release in it. An empty directory is
 /// initialized, a missing one is created.
-///
-/// # Errors
-/// As [`inspect`].
 pub fn check(dir: &Path) -> Result<(), StorageError> {
     durable_file::create_dir_durably(dir)?;
     if inspect(dir)? {
@@ -60,9 +57,6 @@ pub fn inspect(dir: &Path) -> Result<bool, StorageError> {
 }
 
 /// Writes the file `format` again if it is damaged or missing. Call this only if the directory has no log and no state.
-///
-/// # Errors
-/// `Io`.
 pub fn repair(dir: &Path) -> Result<(), StorageError> {
     let path = dir.join(FORMAT_FILE);
     match durable_file::read(&path)? {

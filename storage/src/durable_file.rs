@@ -21,9 +21,6 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
 }
 
 /// Like [`write_atomically`], but only this user may read the file (mode 0600).
-///
-/// # Errors
-/// See [`write_atomically`].
 pub fn write_secret_atomically(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     write_with_mode(path, bytes, 0o600)
 }
@@ -53,9 +50,6 @@ fn write_and_sync(path: &Path, bytes: &[u8], mode: u32) -> std::io::Result<()> {
 }
 
 /// Reads a small file; `None` if it does not exist.
-///
-/// # Errors
-/// `Io` for any error except a missing file.
 pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -86,17 +80,11 @@ pub fn create_dir_durably(path: &Path) -> Result<(), StorageError> {
 }
 
 /// Makes files and directories that were created, renamed or deleted in a directory durable.
-///
-/// # Errors
-/// `Io`.
 pub fn sync_folder(path: &Path) -> Result<(), StorageError> {
     File::open(path).and_then(|folder| folder.sync_all()).map_err(|source| StorageError::io(path, source))
 }
 
 /// Deletes a file durably. Does nothing if it does not exist.
-///
-/// # Errors
-/// `Io`.
 pub fn remove(path: &Path) -> Result<(), StorageError> {
     match fs::remove_file(path) {
         Ok(()) => sync_folder(parent_of(path)),

@@ -70,9 +70,6 @@ pub fn open(kind: u8, known_version: u8, bytes: &[u8]) -> Result<&[u8], StorageE
 }
 
 /// Like [`open`], but also returns the version of the payload, which is between 1 and the known version.
-///
-/// # Errors
-/// See [`open`].
 pub fn open_versioned(kind: u8, known_version: u8, bytes: &[u8]) -> Result<(u8, &[u8]), StorageError> {
     let Some((header, payload)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
         return Err(StorageError::corrupt(format!("an envelope of kind {kind} is truncated to {} bytes", bytes.len())));

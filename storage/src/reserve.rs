@@ -34,9 +34,6 @@ pub(crate) fn free_bytes(dir: &Path) -> Result<u64, StorageError> {
 }
 
 /// Deletes the file if the node cannot start without its space.
-///
-/// # Errors
-/// `Io`.
 pub fn release_for_start(dir: &Path) -> Result<(), StorageError> {
     release_below(dir, START_BYTES)
 }
@@ -60,9 +57,6 @@ fn release_below(dir: &Path, needed: u64) -> Result<(), StorageError> {
 
 /// Creates the file if there is enough space, or deletes it if the disk is full. Does nothing on file systems that cannot
 /// reserve space.
-///
-/// # Errors
-/// `Io`.
 pub fn hold(dir: &Path) -> Result<(), StorageError> {
     let path = dir.join(FILE);
     if path.exists() || free_bytes(dir)? < HELD_FROM_BYTES {

@@ -226,9 +226,6 @@ impl Cluster {
     }
 
     /// As [`Cluster::add`], but [`Node::restart`] starts it.
-    ///
-    /// # Errors
-    /// There are no ports for it.
     pub fn prepare(&mut self, arguments: &[&str]) -> anyhow::Result<&Node> {
         let ports = ports::free(2)?;
         let more = arguments.iter().map(|argument| (*argument).to_owned()).collect();
@@ -289,9 +286,6 @@ impl Cluster {
     }
 
     /// By which files and on which ports the nodes serve webhooks.
-    ///
-    /// # Errors
-    /// The cluster was started without webhooks.
     pub fn webhooks(&self) -> anyhow::Result<(&Files, &[u16])> {
         let (files, ports) = self.webhooks.as_ref().context("the cluster was started without webhooks")?;
         Ok((files, ports))
@@ -430,9 +424,6 @@ extern "C" fn end_shared() {
 }
 
 /// The text of a new secret file, as the program writes it.
-///
-/// # Errors
-/// The program cannot be run.
 pub fn new_secret(program: &Path) -> anyhow::Result<String> {
     let output = Command::new(program).args(["secret", "new"]).output().context("flotilla secret new")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

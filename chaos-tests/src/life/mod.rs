@@ -103,9 +103,6 @@ pub async fn life(options: &LifeOptions, seed: u64) -> Result<()> {
 }
 
 /// Runs the sequences in `chaos-tests/life`, and those of these seeds, on one node.
-///
-/// # Errors
-/// A rule is broken.
 pub async fn scenarios_and_seeds(seeds: &[u64]) -> Result<()> {
     let mut sequences: Vec<_> = seeds.iter().copied().map(generated).collect();
     for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("life"))? {
@@ -116,9 +113,6 @@ pub async fn scenarios_and_seeds(seeds: &[u64]) -> Result<()> {
 }
 
 /// Runs the sequences of these seeds on one node, without the steps that move its clock. That needs no outside program.
-///
-/// # Errors
-/// A rule is broken.
 pub async fn seeds_in_real_time(seeds: &[u64]) -> Result<()> {
     let mut sequences: Vec<_> = seeds.iter().copied().map(generated).collect();
     for (_, operations) in &mut sequences {

@@ -25,9 +25,6 @@ pub fn sleeper(note: &str) -> anyhow::Result<Image> {
 }
 
 /// An image with a file under this name, and with `cp`.
-///
-/// # Errors
-/// The file cannot be read.
 pub fn with_file(file: &Path, name: &str) -> anyhow::Result<Image> {
     let folder = tempfile::tempdir()?;
     let copy = folder.path().join(name);
@@ -39,9 +36,6 @@ pub fn with_file(file: &Path, name: &str) -> anyhow::Result<Image> {
 }
 
 /// The image of `deploy/Dockerfile`, for a program that need not be static.
-///
-/// # Errors
-/// The program cannot be read.
 pub fn flotilla(program: &Path) -> anyhow::Result<Image> {
     let settings = json!({
         "Entrypoint": ["/flotilla"], "Cmd": ["serve"], "User": "65532:65532",
@@ -67,9 +61,6 @@ fn pack(program: &Path, name: &str, others: &[&str], settings: Value) -> anyhow:
 }
 
 /// Writes an OCI archive, as `make image` does.
-///
-/// # Errors
-/// It cannot be written.
 pub fn write_archive(image: &Image, name: &str, archive: &Path) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let blobs = folder.path().join("blobs/sha256");

@@ -37,9 +37,6 @@ impl Machine {
     }
 
     /// Boots it with the disk that it had, and waits until containerd answers.
-    ///
-    /// # Errors
-    /// It runs already, or does not boot.
     pub async fn power_on(&self) -> anyhow::Result<()> {
         ensure!(self.boot.lock().is_none(), "{} runs already", self.name);
         let path = self.folder.join(format!("{}.log", self.name));
@@ -62,9 +59,6 @@ impl Machine {
 
     /// Ends all its processes at once. Their connections are not closed: all packets vanish. What they have written stays,
     /// whether they have synced it or not.
-    ///
-    /// # Errors
-    /// It is off.
     pub async fn power_off(&self) -> anyhow::Result<()> {
         let mut boot = self.boot.lock().take().with_context(|| format!("{} is off", self.name))?;
         let unplugged = run(Command::new("ip").args(["link", "delete", &self.name]));
@@ -74,25 +68,16 @@ impl Machine {
     }
 
     /// All packets to and from it vanish. It keeps running, and its link stays up.
-    ///
-    /// # Errors
-    /// It is off.
     pub fn cut_network(&self) -> anyhow::Result<()> {
         run(Command::new("ip").args(["link", "set", &self.name, "nomaster"])).map(drop)
     }
 
     /// Undoes [`Machine::cut_network`].
-    ///
-    /// # Errors
-    /// It is off.
     pub fn heal_network(&self) -> anyhow::Result<()> {
         run(Command::new("ip").args(["link", "set", &self.name, "master", "lan"])).map(drop)
     }
 
     /// Restarts the kubelet with the flags in `/etc/default/kubelet`, and waits until it has accepted its configuration.
-    ///
-    /// # Errors
-    /// It does not start.
     pub async fn restart_kubelet(&self) -> anyhow::Result<()> {
         let id = || anyhow::Ok(fs::read_to_string(self.file("/run/kubelet.pid")?)?);
         let old = id()?;
@@ -106,17 +91,11 @@ impl Machine {
     }
 
     /// Where this process finds a file of the machine.
-    ///
-    /// # Errors
-    /// The machine is off.
     pub fn file(&self, path: &str) -> anyhow::Result<PathBuf> {
         Ok(format!("/proc/{}/root{path}", self.init()?).into())
     }
 
     /// Runs a line of bash on the machine, and returns what it prints.
-    ///
-    /// # Errors
-    /// The machine is off, or the command fails.
     pub async fn run(&self, line: &str) -> anyhow::Result<String> {
         self.run_with(line, Stdio::null()).await
     }

@@ -195,9 +195,6 @@ impl Machines {
     }
 
     /// Gives all machines the image in an OCI archive, under this name.
-    ///
-    /// # Errors
-    /// containerd refuses it.
     pub async fn load(&self, archive: &Path, name: &str) -> anyhow::Result<()> {
         let original = images::name_in(archive)?;
         try_join_all(self.all.iter().map(async |machine| {
@@ -212,25 +209,16 @@ impl Machines {
     }
 
     /// The machine of this name.
-    ///
-    /// # Errors
-    /// There is none.
     pub fn named(&self, name: &str) -> anyhow::Result<&Machine> {
         self.all.iter().find(|machine| machine.name == name).with_context(|| format!("no machine {name:?}"))
     }
 
     /// What the API server has at this path.
-    ///
-    /// # Errors
-    /// It has nothing there.
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
         Ok(self.kubernetes.client().get(path).await?.expect(&[200])?.json())
     }
 
     /// Whether Kubernetes considers the machine ready.
-    ///
-    /// # Errors
-    /// It has no Node.
     pub async fn is_ready(&self, machine: &Machine) -> anyhow::Result<bool> {
         Ok(is_ready(&self.get(&format!("/api/v1/nodes/{}", machine.name)).await?))
     }
@@ -241,9 +229,6 @@ impl Machines {
     }
 
     /// Adds the pods and the latest warnings to an error, and keeps the logs.
-    ///
-    /// # Errors
-    /// The result's own.
     pub async fn judged<T>(&mut self, result: anyhow::Result<T>) -> anyhow::Result<T> {
         if result.is_ok() && env::var_os("FLOTILLA_KEEP").is_none() {
             return result;

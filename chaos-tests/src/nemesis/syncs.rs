@@ -15,17 +15,11 @@ pub struct Syncs(Child);
 
 impl Syncs {
     /// Each sync takes this much longer.
-    ///
-    /// # Errors
-    /// The node does not run, or strace is missing.
     pub fn slow(node: &Node, delay: Duration) -> anyhow::Result<Self> {
         Self::with(node, &format!("delay_enter={}", delay.as_micros()))
     }
 
     /// Each sync fails.
-    ///
-    /// # Errors
-    /// The same as for [`Syncs::slow`].
     pub fn failing(node: &Node) -> anyhow::Result<Self> {
         Self::with(node, "error=EIO")
     }

@@ -27,9 +27,6 @@ const RANGES: u64 = 16;
 const ATTEMPTS: usize = 20;
 
 /// Needs about six times the size of the blob on the disk.
-///
-/// # Errors
-/// A step fails, or a node needs too much memory.
 pub async fn big_model(mib: u64, seed: u64) -> anyhow::Result<()> {
     let origin = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
     let cache = Cluster::start(Options::default()).await?;

@@ -63,9 +63,6 @@ async fn is_mended(node: &Node, digest: &str) -> Result<()> {
 }
 
 /// A flipped bit, found at once or on the way: the client gets the right bytes, whole and by range, and the file is mended.
-///
-/// # Errors
-/// It was not so.
 pub async fn a_flipped_bit_never_reaches_a_client() -> Result<()> {
     on_own_cluster(Options::default(), async |cluster| {
         let node = cluster.node(1);
@@ -93,9 +90,6 @@ pub async fn a_flipped_bit_never_reaches_a_client() -> Result<()> {
 }
 
 /// Where checksums are missing, a whole blob is right or its answer breaks.
-///
-/// # Errors
-/// It was not so.
 pub async fn without_checksums_a_flipped_bit_never_reaches_a_client_in_a_whole_blob() -> Result<()> {
     on_own_cluster(Options::default(), async |cluster| {
         let blob = random_bytes(&mut rand::rng(), 5 << 20);
@@ -114,9 +108,6 @@ pub async fn without_checksums_a_flipped_bit_never_reaches_a_client_in_a_whole_b
 }
 
 /// From where a file is damaged the rest comes from copies that are checked.
-///
-/// # Errors
-/// It was not so.
 pub async fn the_rest_of_a_damaged_blob_comes_from_copies_that_are_checked() -> Result<()> {
     on_own_cluster(Options::default(), async |cluster| {
         for _ in 0..3 {
@@ -136,9 +127,6 @@ pub async fn the_rest_of_a_damaged_blob_comes_from_copies_that_are_checked() -> 
 }
 
 /// A push over damaged copies mends them.
-///
-/// # Errors
-/// It was not so.
 pub async fn a_push_takes_the_place_of_damaged_copies() -> Result<()> {
     on_own_cluster(Options::default(), async |cluster| {
         for size in [20_000, 300_000] {
@@ -159,9 +147,6 @@ pub async fn a_push_takes_the_place_of_damaged_copies() -> Result<()> {
 }
 
 /// A file that cannot be opened is replaced; the scrub gets on to the others.
-///
-/// # Errors
-/// It was not so.
 pub async fn a_file_that_cannot_be_opened_is_replaced_and_keeps_nobody_from_the_others() -> Result<()> {
     on_own_cluster(Options::default(), async |cluster| {
         let node = cluster.node(2);
@@ -187,9 +172,6 @@ pub async fn a_file_that_cannot_be_opened_is_replaced_and_keeps_nobody_from_the_
 }
 
 /// What nobody reads, the scrub finds and mends.
-///
-/// # Errors
-/// It was not so.
 pub async fn the_scrub_finds_and_mends_what_nobody_reads() -> Result<()> {
     on_own_cluster(Options::default(), async |cluster| {
         let blob = random_bytes(&mut rand::rng(), 3 << 20);

@@ -66,9 +66,6 @@ const FLOODS: [(Flood, Option<&str>); 10] = [
 ];
 
 /// Writes a script into `folder` that runs a node with this limit of open files, and returns it.
-///
-/// # Errors
-/// It cannot be written.
 pub fn with_open_files(folder: &Path, files: usize) -> Result<PathBuf> {
     let (script, program) = (folder.join("flotilla"), binary()?.canonicalize()?);
     fs::write(&script, format!("#!/bin/sh\nexec prlimit --nofile={files} '{}' \"$@\"\n", program.display()))?;
@@ -132,9 +129,6 @@ async fn flood_each(cluster: &Cluster, duration: Duration) -> Result<()> {
 }
 
 /// Waits until the status has the problem `client_over_share` with this subject.
-///
-/// # Errors
-/// It does not appear.
 pub async fn is_reported(admin: &Client, subject: &str) -> Result<()> {
     until_ok(SOON, &format!("a problem names {subject}"), async || {
         let problems = admin.get("/api/v1/cluster").await?.expect(&[200])?.json()["problems"].take();

@@ -50,9 +50,6 @@ impl Load {
     }
 
     /// Stops the clients, and checks what they did, during and after the `outages`.
-    ///
-    /// # Errors
-    /// A promise was broken.
     pub(super) async fn end(self, cluster: &Cluster, outages: &[Outage]) -> anyhow::Result<()> {
         // On a slow machine, a short run has few.
         until(HEALED_WITHIN, "there are enough pushes", async || {

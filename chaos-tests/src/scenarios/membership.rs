@@ -26,9 +26,6 @@ pub async fn membership() -> Result<()> {
 }
 
 /// A cluster grows to five voters, learners serving pulls meanwhile, and shrinks again.
-///
-/// # Errors
-/// It was not so.
 pub async fn a_cluster_grows_to_five_voters_and_shrinks_again() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = grown_and_shrunk(&mut cluster).await;
@@ -88,9 +85,6 @@ async fn push_to(cluster: &Cluster, node: usize, tag: &str) -> Result<()> {
 
 /// A member with a wrong address raises no quorum: it is not taken in, and one that goes away before it votes stays
 /// a learner and can be removed.
-///
-/// # Errors
-/// It was not so.
 pub async fn a_wrong_address_is_refused_and_a_ghost_can_be_removed() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = wrong_address(&mut cluster).await;
@@ -133,9 +127,6 @@ async fn wrong_address(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// With one copy of each blob no member is removed that may hold the last one, however fresh; force says what may go.
-///
-/// # Errors
-/// It was not so.
 pub async fn the_last_copy_of_a_blob_is_not_removed_with_its_node() -> Result<()> {
     let mut cluster = Cluster::start(Options::with_args(["--replicas", "1", "--min-copies", "1"])).await?;
     let result = last_copies(&mut cluster).await;
@@ -190,9 +181,6 @@ async fn last_copies(cluster: &mut Cluster) -> Result<()> {
 
 /// A data directory of another cluster, a copy of one that is in use, and that of a removed node: none of them takes
 /// part, each ends with the reason, and the cluster does not notice.
-///
-/// # Errors
-/// It was not so.
 pub async fn a_node_that_is_not_who_it_says_it_is_ends_with_the_reason() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = not_recognised(&mut cluster).await;

@@ -26,9 +26,6 @@ const CONTINUED: usize = 10;
 
 /// Kills leaders of both kinds under load, and compares the states of the nodes. `other` starts the other program, with an
 /// emulator if it needs one.
-///
-/// # Errors
-/// A promise was broken, or the programs disagree.
 pub async fn mixed(other: &Path, seed: u64) -> anyhow::Result<()> {
     // On a busy machine, the emulated node would otherwise lose every election.
     let patient = Options::with_args(["--raft-election-min", "2s", "--raft-election-max", "2500ms"]);

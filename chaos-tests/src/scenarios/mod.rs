@@ -89,17 +89,11 @@ use crate::{machines, namespaces};
 const MIB: u64 = 1 << 20;
 
 /// Runs `chaos-tests` with these arguments in network and mount namespaces of its own. Needs root.
-///
-/// # Errors
-/// The scenario fails.
 pub async fn enclosed(arguments: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     enclosed_by(&[], arguments).await
 }
 
 /// [`enclosed`], and with processes and control groups of its own, as [`machines`] need them.
-///
-/// # Errors
-/// As [`enclosed`].
 pub async fn enclosed_for_machines(arguments: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     enclosed_by(&machines::ENCLOSURE, arguments).await
 }

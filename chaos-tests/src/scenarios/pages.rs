@@ -60,9 +60,6 @@ rules:
 ";
 
 /// Tries the pages, and saves screenshots in a directory.
-///
-/// # Errors
-/// A page does not show what it should.
 pub async fn pages(screenshots: Option<&Path>) -> anyhow::Result<()> {
     let driver = Driver::start()?;
     let cluster = Cluster::start(Options { auth: true, ..Options::default() }).await?;

@@ -40,9 +40,6 @@ async fn has_said(node: &Node, words: &str) -> Result<()> {
 }
 
 /// Clients without a key, and a node with another cluster's secret, get nowhere. A node with peers and without a secret does not start.
-///
-/// # Errors
-/// It was not so.
 pub async fn who_does_not_have_the_secret_is_refused() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = refused(&mut cluster).await;
@@ -131,9 +128,6 @@ async fn change_secret(cluster: &Cluster, text: &str) -> Result<()> {
 
 /// The secret is replaced in three steps while clients push; no request fails, no node is refused, and the old line is worthless
 /// afterwards. A damaged file changes nothing.
-///
-/// # Errors
-/// It was not so.
 pub async fn the_secret_is_rotated_under_load_without_a_failed_request() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = rotated(&mut cluster).await;
@@ -171,9 +165,6 @@ async fn rotated(cluster: &mut Cluster) -> Result<()> {
 
 /// One of three nodes is lost for good, and a node of another cluster with the same secret gets its address. The other two go on, and
 /// can be restarted: one by one, and both at once as after a power cut.
-///
-/// # Errors
-/// It was not so.
 pub async fn another_cluster_at_the_address_of_a_lost_node_stops_nobody() -> Result<()> {
     let mut cluster = Cluster::start(Options::default()).await?;
     let result = strange_neighbour(&mut cluster).await;
@@ -233,9 +224,6 @@ async fn is_ready(cluster: &Cluster, number: usize) -> Result<()> {
 }
 
 /// A node that was started alone has written its own secret; another one joins with a copy of that.
-///
-/// # Errors
-/// It was not so.
 pub async fn a_node_grows_into_a_cluster_by_a_copy_of_its_secret() -> Result<()> {
     let mut cluster = Cluster::launch(&Options { nodes: 1, ..Options::default() })?;
     let result = grown(&mut cluster).await;

@@ -65,9 +65,6 @@ async fn copies(cluster: &Cluster, nodes: &[&Node], wanted: u64) -> Result<Statu
 }
 
 /// Five nodes with three copies hold at most 0.7 of all each; two die, pushes and pulls go on; one leaves.
-///
-/// # Errors
-/// It was not so.
 pub async fn five_nodes_share_the_blobs_two_may_fail_and_one_may_leave() -> Result<()> {
     let cluster = Cluster::start(Options { nodes: 5, ..Options::default() }).await?;
     let result = shared_by_five(&cluster).await;
@@ -117,9 +114,6 @@ async fn shared_by_five(cluster: &Cluster) -> Result<()> {
 }
 
 /// Repositories have as many copies as the settings say, before a push is acknowledged as well.
-///
-/// # Errors
-/// It was not so.
 pub async fn repositories_have_as_many_copies_as_the_settings_say() -> Result<()> {
     let cluster = Cluster::start(Options::default()).await?;
     let result = copies_by_rule(&cluster).await;
@@ -160,9 +154,6 @@ async fn copies_by_rule(cluster: &Cluster) -> Result<()> {
 }
 
 /// A node that lost its disk takes the place of its old id, by one command or by itself.
-///
-/// # Errors
-/// It was not so.
 pub async fn a_node_that_lost_its_disk_takes_the_place_of_its_old_id() -> Result<()> {
     let cluster = Cluster::start(Options::default()).await?;
     let result = disks_lost(&cluster).await;

@@ -28,9 +28,6 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const GAP_MAX: Duration = Duration::from_secs(5);
 
 /// Upgrades nodes of the release `from`, or else of the previous one, and goes back, before the upgrade is completed.
-///
-/// # Errors
-/// A client noticed more than a short pause.
 pub async fn upgrade(from: Option<&str>, seed: u64) -> anyhow::Result<()> {
     let former = from.map_or_else(tools::previous_release, tools::release)?;
     let cluster = Cluster::start(Options { nodes: NODES, binary: Some(former.clone()), ..Options::default() }).await?;

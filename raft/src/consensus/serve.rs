@@ -54,9 +54,6 @@ pub(super) fn stopped(problem: impl std::fmt::Display) -> ServeError {
 
 impl Consensus {
     /// Answers one call on the peer port. `from` is where its connection comes from.
-    ///
-    /// # Errors
-    /// See [`ServeError`].
     pub async fn serve(&self, call: Call, body: &[u8], from: Option<IpAddr>) -> Result<Vec<u8>, ServeError> {
         if !call.is_answered_while_held() && self.is_held() {
             return Err(ServeError::Held);

@@ -28,9 +28,6 @@ const APPLIED_EVERYWHERE_LIMIT: Duration = Duration::from_secs(2);
 impl Consensus {
     /// Proposes a command to the leader, which may be this node. Retries under the same request id until the command is
     /// applied, for up to ten seconds. Gives up after two seconds without a quorum.
-    ///
-    /// # Errors
-    /// See [`ProposeError`].
     pub async fn propose(&self, request_id: Uuid, command: Command) -> Result<Answer, ProposeError> {
         let proposal = Arc::new(Proposal {
             request_id,

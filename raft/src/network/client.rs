@@ -141,9 +141,6 @@ enum Route {
 
 impl RaftClient {
     /// A client with its own connection pool.
-    ///
-    /// # Errors
-    /// The HTTP client cannot be set up.
     pub fn new(dialer: &Dialer) -> Result<Self, reqwest::Error> {
         if let Some(carrier) = dialer.carrier.clone() {
             return Ok(Self { route: Route::Carried(carrier), dialer: dialer.clone() });
@@ -163,9 +160,6 @@ impl RaftClient {
     }
 
     /// Makes one call to the node that advertises `address`. If `to` is known, only the node with this id may answer.
-    ///
-    /// # Errors
-    /// See [`CallError`].
     pub async fn call<Q: Serialize, A: DeserializeOwned>(
         &self,
         address: &str,

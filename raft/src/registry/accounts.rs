@@ -11,26 +11,17 @@ use crate::state_machine::keys;
 
 impl Registry {
     /// Whether the rows about secrets are complete. Until then, only the documents and their history are.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn has_adopted_accounts(&self) -> Result<bool, StorageError> {
         Ok(self.store.get(&keys::accounts_adopted())?.is_some())
     }
 
     /// What has ended for one account, which is named as in [`EndedRecords`].
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn ended_record(&self, account: &str) -> Result<EndedRecord, StorageError> {
         Ok(self.row(&keys::ended_record(account))?.unwrap_or_default())
     }
 
     /// Visits the records of the accounts after `after`, in order, for as long as `visit` returns `true`. Accounts are named as
     /// in [`EndedRecords`].
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn each_ended_record(
         &self,
         after: &str,
@@ -50,17 +41,11 @@ impl Registry {
     }
 
     /// The secrets that have ended and do not work, although accounts have them. These are the fingerprints with the names.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn disabled_secrets(&self) -> Result<BTreeSet<Fingerprint>, StorageError> {
         Ok(self.row(&keys::disabled_secrets())?.unwrap_or_default())
     }
 
     /// The records of all accounts.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn ended_records(&self) -> Result<EndedRecords, StorageError> {
         let mut records = EndedRecords::new();
         self.each_ended_record("", |account, record| {

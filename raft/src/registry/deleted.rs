@@ -11,26 +11,17 @@ use crate::state_machine::{EARLIER_DELETIONS_MAX, keys, revival_refusal};
 
 impl Registry {
     /// The last deletion of a repository, unless it was restored, erased or forgotten since.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn deletion(&self, repository: &RepositoryName) -> Result<Option<RepositoryDeletion>, StorageError> {
         self.row(&keys::deleted(repository))
     }
 
     /// The deletions of a repository before its last one, newest first. Each counts again when the later ones are taken back.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn earlier_deletions(&self, repository: &RepositoryName) -> Result<Vec<RepositoryDeletion>, StorageError> {
         let rows = self.store.scan(&keys::earlier_deletions(repository), None, EARLIER_DELETIONS_MAX)?;
         rows.iter().rev().map(|(_, stored)| self.decoded(stored)).collect()
     }
 
     /// Up to `limit` repositories with a [`Registry::deletion`], after `after` in byte order.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn deleted_repositories(
         &self,
         after: Option<&RepositoryName>,
@@ -42,9 +33,6 @@ impl Registry {
     }
 
     /// As [`Registry::repositories`], including deleted ones.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn repositories_with_deleted(
         &self,
         after: Option<&RepositoryName>,
@@ -59,17 +47,11 @@ impl Registry {
     }
 
     /// The size of the deleted blobs and manifests that a repository keeps, in bytes.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn deleted_bytes(&self, repository: &RepositoryName) -> Result<u64, StorageError> {
         Ok(self.row(&keys::deleted_size(repository.as_str()))?.unwrap_or(0))
     }
 
     /// As [`Registry::former_manifest`], without those of a deleted repository, which no client may read.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn readable_former(
         &self,
         repository: &RepositoryName,
@@ -81,9 +63,6 @@ impl Registry {
     }
 
     /// Why apply would not bring a deleted manifest back now; `None` if it would.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn revival_refusal(
         &self,
         rules: &Rules,

@@ -11,49 +11,31 @@ use crate::state_machine::keys;
 
 impl Registry {
     /// The revision at which a document of this kind was last put or deleted; 0 if there never was one.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn kind_revision(&self, kind: DocumentKind) -> Result<u64, StorageError> {
         Ok(self.row(&keys::kind_revision(kind))?.unwrap_or(0))
     }
 
     /// The digest of the declared documents that were applied last; `None` if none is recorded.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn declared(&self) -> Result<Option<Digest>, StorageError> {
         self.row(&keys::declared())
     }
 
     /// How far a hook has got; `None` if there is no such hook.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn cursor(&self, document: &DocumentName) -> Result<Option<Cursor>, StorageError> {
         self.row(&keys::cursor(document))
     }
 
     /// A block that stops a manifest; `None` if it is not blocked.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn blocked_by(&self, digest: &Digest) -> Result<Option<DocumentName>, StorageError> {
         Ok(self.blocks_of(digest)?.into_iter().next())
     }
 
     /// All blocks that stop a manifest.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn blocks_of(&self, digest: &Digest) -> Result<Vec<DocumentName>, StorageError> {
         Ok(self.row(&keys::blocked(digest))?.unwrap_or_default())
     }
 
     /// The names of all documents in byte order, including deleted ones whose history is kept.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn document_names(&self) -> Result<Vec<DocumentName>, StorageError> {
         let prefix = keys::documents();
         let (mut names, mut after) = (Vec::new(), None);
@@ -67,9 +49,6 @@ impl Registry {
 
     /// The version of a document at a revision, with the revision at which it began; `None` if the document did not
     /// exist.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn document_at(
         &self,
         name: &DocumentName,
@@ -80,9 +59,6 @@ impl Registry {
     }
 
     /// The newest version of a document that began before a revision, with the revision at which it began.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn document_version(
         &self,
         name: &DocumentName,

@@ -22,25 +22,16 @@ pub struct PostponedManifest {
 
 impl Registry {
     /// The state of all `follow` documents, including deleted ones that had taken over or followed.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn follows(&self) -> Result<Vec<FollowRecord>, StorageError> {
         Ok(self.row::<FollowRecords>(&keys::follows())?.unwrap_or_default().0)
     }
 
     /// The state of one of them.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn follow(&self, name: &DocumentName) -> Result<Option<FollowRecord>, StorageError> {
         Ok(self.follows()?.into_iter().find(|record| record.name == *name))
     }
 
     /// The one that makes a repository read-only.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn follow_of(&self, repository: &RepositoryName) -> Result<Option<FollowRecord>, StorageError> {
         let Some(record) = self.follows()?.into_iter().find(|record| record.is_read_only(repository)) else {
             return Ok(None);
@@ -50,50 +41,32 @@ impl Registry {
     }
 
     /// The work that is left for one.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn follow_lag(&self, name: &DocumentName) -> Result<FollowLag, StorageError> {
         Ok(self.row(&keys::follow_lag(name.name()))?.unwrap_or_default())
     }
 
     /// Hashes of the names of the images that are on their way, each with its revision at the source.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn follow_coming(&self, name: &DocumentName) -> Result<Vec<(u64, u64)>, StorageError> {
         Ok(self.row(&keys::follow_coming(name.name()))?.unwrap_or_default())
     }
 
     /// The tags that are on their way.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn follow_missing(&self, name: &DocumentName) -> Result<MissingTags, StorageError> {
         Ok(self.row(&keys::follow_missing(name.name()))?.unwrap_or_default())
     }
 
     /// The documents that its source had when they were last copied, with the digests of their texts; `None` if they have not been
     /// copied since it began to follow.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn follow_copied(&self, name: &DocumentName) -> Result<Option<Vec<(DocumentName, Digest)>>, StorageError> {
         self.row(&keys::follow_copied(name.name()))
     }
 
     /// The revision at which the deletion of a manifest was postponed, if it was.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn postponed_at(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, StorageError> {
         self.row(&keys::postponed(repository, digest))
     }
 
     /// Up to `limit` manifests in the repositories of a record whose deletion was postponed.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn postponed(&self, record: &FollowRecord, limit: usize) -> Result<Vec<PostponedManifest>, StorageError> {
         let mut found = Vec::new();
         self.each_row(&[Keyspace::Postponed.prefix()], |key, stored| {
@@ -107,27 +80,18 @@ impl Registry {
     }
 
     /// The number that stands for the leader at a revision; 0 if there is none.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn era_at(&self, revision: u64) -> Result<u64, StorageError> {
         let eras: Vec<Era> = self.row(&keys::eras())?.unwrap_or_default();
         Ok(eras.iter().rfind(|era| era.began <= revision).map_or(0, |era| era.id))
     }
 
     /// Whether a mark is part of this cluster's history; `None` if its era cannot tell. Its revision must have been applied.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn has_history(&self, mark: HistoryMark) -> Result<Option<bool>, StorageError> {
         let eras: Vec<Era> = self.row(&keys::eras())?.unwrap_or_default();
         Ok(is_in_eras(&eras, mark))
     }
 
     /// The last reports of this site's followers, with their keys.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn followers(&self) -> Result<Vec<(String, FollowerRecord)>, StorageError> {
         let prefix = keys::follower("");
         let mut found = Vec::new();
@@ -141,9 +105,6 @@ impl Registry {
     }
 
     /// The images in one of these reports.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn follower_images(&self, key: &str) -> Result<Vec<ReportedImage>, StorageError> {
         let mut images = Vec::new();
         for bucket in 0..=u8::MAX {
@@ -153,9 +114,6 @@ impl Registry {
     }
 
     /// The revision at which all followers were last asked for a report; 0 if never.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn followers_asked(&self) -> Result<u64, StorageError> {
         Ok(self.row(&keys::followers_asked())?.unwrap_or(0))
     }

@@ -55,9 +55,6 @@ impl Registry {
     /// Up to `limit` unused things, each with the time since when it is unused, in milliseconds since the Unix epoch:
     /// first deleted manifests that are kept for history, then blobs of repositories, then bytes. The oldest of each
     /// come first.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn garbage(&self, limit: usize) -> Result<Vec<(u64, Candidate)>, StorageError> {
         let mut found = Vec::new();
         for queue in [keys::Queue::Former, keys::Queue::Link, keys::Queue::Bytes] {
@@ -71,9 +68,6 @@ impl Registry {
 
     /// Up to `limit` blobs below a quota that have been unused for longer than a push may take, the oldest first. Walks the
     /// unused blobs of all repositories.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn abandoned(
         &self,
         quota: &Quota,
@@ -101,9 +95,6 @@ impl Registry {
     }
 
     /// The manifests of a repository without a tag that a rule deletes, now or later. Walks the repository.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn untagged(&self, repository: &RepositoryName, rules: &Rules) -> Result<Vec<Untagged>, StorageError> {
         let prefix = keys::manifests(repository);
         let mut found = Vec::new();
@@ -168,9 +159,6 @@ impl Registry {
     }
 
     /// Whether a collection at the time `now_ms` would delete anything.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn garbage_due(&self, rules: &Rules, now_ms: u64) -> Result<bool, StorageError> {
         let level = self.level()?;
         if (level >= level::SIZES && !self.is_measured()?) || (level >= level::LISTINGS && !self.is_listed()?) {
@@ -190,9 +178,6 @@ impl Registry {
     }
 
     /// Everything that uses a digest. Walks all repositories, so this is only for operators.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn whereabouts(&self, digest: &Digest, limit: usize) -> Result<Whereabouts, StorageError> {
         let blob: Option<BlobRecord> = self.row(&keys::blob(digest))?;
         let mut found = Whereabouts {

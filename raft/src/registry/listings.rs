@@ -9,18 +9,12 @@ use crate::state_machine::{ALL_LISTED, keys};
 
 impl Registry {
     /// Whether an index of the repository lists a manifest.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn is_in_index(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.row::<Parents>(&keys::child(repository, digest))?.is_some_and(|parents| parents.present > 0))
     }
 
     /// Up to `limit` indexes of the repository that list a manifest, in key order. Until the upgrade to
     /// [`crate::level::LISTINGS`] is complete, this walks the repository if there is one.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn indexes_with(
         &self,
         repository: &RepositoryName,

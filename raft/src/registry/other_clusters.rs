@@ -9,9 +9,6 @@ use crate::state_machine::keys;
 
 impl Registry {
     /// All clusters that a document declares, even one that this release cannot read.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn report_heads(&self) -> Result<Vec<(DocumentName, ReportHead)>, StorageError> {
         let (prefix, mut heads) = (keys::report_heads(), Vec::new());
         self.each_row(&prefix, |key, stored| {
@@ -23,9 +20,6 @@ impl Registry {
     }
 
     /// The entries in the report of a cluster.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn reported_images(&self, cluster: &DocumentName) -> Result<Vec<ReportedImage>, StorageError> {
         let mut entries = Vec::new();
         for bucket in 0..=u8::MAX {
@@ -35,9 +29,6 @@ impl Registry {
     }
 
     /// The revision at which all clusters were last asked for a report; 0 if never.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn reports_requested(&self) -> Result<u64, StorageError> {
         Ok(self.row(&keys::reports_requested())?.unwrap_or(0))
     }

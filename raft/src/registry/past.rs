@@ -17,9 +17,6 @@ const CHANGE_ROWS: usize = 16;
 
 impl Registry {
     /// A deleted manifest that is kept for history.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn former_manifest(
         &self,
         repository: &RepositoryName,
@@ -31,9 +28,6 @@ impl Registry {
     /// The version of a tag at a revision, with the revision at which it began; `None` if the tag did not exist.
     ///
     /// The caller must make sure that the revision has been applied here and is not below [`Registry::history_floor`].
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn tag_at(
         &self,
         repository: &RepositoryName,
@@ -46,9 +40,6 @@ impl Registry {
 
     /// Up to `limit` versions of a tag that began before revision `before`, newest first, with the revisions at which
     /// they began.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn tag_history(
         &self,
         repository: &RepositoryName,
@@ -65,9 +56,6 @@ impl Registry {
 
     /// Whether a tag pointed at a manifest of its repository at this revision or earlier. This is known at least until
     /// the manifest is deleted.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn tag_was(
         &self,
         repository: &RepositoryName,
@@ -84,9 +72,6 @@ impl Registry {
     }
 
     /// Up to `limit` tags that have left a manifest. They are known at least until the manifest is deleted.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn former_tags_of(
         &self,
         repository: &RepositoryName,
@@ -101,9 +86,6 @@ impl Registry {
     /// this revision was current. `None` if it did not exist then.
     ///
     /// The caller must make sure that the revision has been applied here and is not below [`Registry::history_floor`].
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn tags_at(
         &self,
         repository: &RepositoryName,
@@ -129,9 +111,6 @@ impl Registry {
     ///
     /// A manifest that was deleted and pushed again after the revision counts as new. One that was deleted is missing if
     /// history does not keep it, or if its whole repository was deleted.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn manifests_at(
         &self,
         repository: &RepositoryName,
@@ -161,9 +140,6 @@ impl Registry {
     }
 
     /// The blobs that a manifest names, with their sizes in bytes, as far as the repository holds them.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn blobs_of(
         &self,
         repository: &RepositoryName,
@@ -173,9 +149,6 @@ impl Registry {
     }
 
     /// As [`Registry::blobs_of`], without the blobs that the repository got after a revision.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn blobs_at(
         &self,
         repository: &RepositoryName,
@@ -190,49 +163,31 @@ impl Registry {
     }
 
     /// The oldest revision at which changes and tags can still be read.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn history_floor(&self) -> Result<u64, StorageError> {
         Ok(self.row(&keys::history_floor())?.unwrap_or(0))
     }
 
     /// The revision of the last change that has been forgotten since [`crate::level::HOOKS`]; 0 if none has.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn changes_floor(&self) -> Result<u64, StorageError> {
         Ok(self.row(&keys::changes_floor())?.unwrap_or(0))
     }
 
     /// The revision of the last version of a block that has been forgotten since [`crate::level::BLOCKS_FLOOR`]; 0 if none has.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn blocks_floor(&self) -> Result<u64, StorageError> {
         Ok(self.row(&keys::blocks_floor())?.unwrap_or(0))
     }
 
     /// Up to `limit` changes after a position, in order.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
         self.changes_where(after, limit, |change| !matches!(change.what, Changed::TagRenew | Changed::LateBlob))
     }
 
     /// As [`Registry::changes`], including those that only followers are told of.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn all_changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
         self.changes_where(after, limit, |_| true)
     }
 
     /// The last revision of which changes may be forgotten; 0 if none are.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn forgotten_until(&self) -> Result<u64, StorageError> {
         let oldest = self.all_changes(Place::default(), 1)?.pop();
         // The floor of the history also rises when a manifest is collected, and that of the changes is not known at all levels.

@@ -9,17 +9,11 @@ use crate::state_machine::keys;
 
 impl Registry {
     /// When a manifest was last pulled, in milliseconds since the Unix epoch, as far as that is recorded.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn pulled_ms(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, StorageError> {
         self.row(&keys::pulled(repository, digest))
     }
 
     /// Visits the manifests that were last pulled at this time or later, in milliseconds since the Unix epoch.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn each_pull(&self, since_ms: u64, mut visit: impl FnMut(Pulled)) -> Result<(), StorageError> {
         self.each_row(&[Keyspace::Pulled.prefix()], |key, stored| {
             let time_ms = self.decoded(stored)?;
@@ -32,9 +26,6 @@ impl Registry {
     }
 
     /// Since when pulls are recorded, in milliseconds since the Unix epoch; `None` if they are not.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn pulls_recorded_since_ms(&self) -> Result<Option<u64>, StorageError> {
         self.row(&keys::pulls_recorded())
     }

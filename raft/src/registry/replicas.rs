@@ -38,9 +38,6 @@ impl Replicas {
 
 impl Registry {
     /// The digests that rules cover. Walks the repositories that the rules name.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn replicas(&self, rules: &Rules, default: usize) -> Result<Replicas, StorageError> {
         if !rules.sets_replicas() {
             return Ok(Replicas::default());

@@ -15,9 +15,6 @@ const DELETIONS: usize = 100;
 
 impl Registry {
     /// The size of a repository; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn repository_size(&self, repository: &RepositoryName) -> Result<Option<RepositorySize>, StorageError> {
         Ok(self.row::<RepositoryRecord>(&keys::repository(repository))?.map(|record| record.size))
     }
@@ -28,25 +25,16 @@ impl Registry {
     }
 
     /// Whether the sizes are complete. After an upgrade from a release without them, it takes a while to add them up.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn is_measured(&self) -> Result<bool, StorageError> {
         Ok(self.row::<Vec<u8>>(&keys::measured())?.is_some_and(|last| last == all_measured()))
     }
 
     /// The size of everything that repositories hold.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn total_size(&self) -> Result<TotalSize, StorageError> {
         Ok(self.row(&keys::total_size())?.unwrap_or_default())
     }
 
     /// The repositories whose deletion has begun and not ended.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn deletions(&self) -> Result<Vec<RepositoryName>, StorageError> {
         let prefix = keys::deletions();
         let rows = self.store.scan(&prefix, None, DELETIONS)?;
@@ -54,9 +42,6 @@ impl Registry {
     }
 
     /// Up to `limit` repositories with their sizes, after `after` in byte order.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn repository_sizes(
         &self,
         after: Option<&RepositoryName>,
@@ -72,9 +57,6 @@ impl Registry {
     }
 
     /// The refusal if a repository may not hold a blob of this size in bytes, as far as this node knows. Apply decides.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn over_quota(
         &self,
         rules: &Rules,
@@ -87,9 +69,6 @@ impl Registry {
     }
 
     /// Whether a repository may hold a part of a signature with this size in bytes, as far as this node knows.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn has_room_for_signature(
         &self,
         rules: &Rules,
@@ -100,9 +79,6 @@ impl Registry {
     }
 
     /// Whether a repository holds a blob of this size in bytes, or a larger one. Walks its blobs.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn has_blob_of_at_least(&self, repository: &RepositoryName, size: u64) -> Result<bool, StorageError> {
         let mut is_found = false;
         self.each_row(&keys::links(repository), |key, value| {
@@ -113,41 +89,26 @@ impl Registry {
     }
 
     /// The size of what a quota covers, in bytes. `repository` is one of these.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn used_bytes(&self, quota: &Quota, repository: &RepositoryName) -> Result<u64, StorageError> {
         used(quota, repository, |key| self.row(key), |key| self.row(key))
     }
 
     /// Whether a manifest came from another registry.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn is_fetched(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.store.get(&keys::fetched(repository, digest))?.is_some())
     }
 
     /// Whether a manifest of the repository names a blob that the repository does not have.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn lacks_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.store.get(&keys::uses(repository, digest))?.is_some())
     }
 
     /// When the rules about space were last set, in milliseconds since the Unix epoch; 0 if never.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn space_rules_since_ms(&self) -> Result<u64, StorageError> {
         Ok(self.row::<crate::records::SpaceRecord>(&keys::space_rules())?.map_or(0, |record| record.time_ms))
     }
 
     /// Whether apply has rules about space.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub fn has_space_rules(&self) -> Result<bool, StorageError> {
         Ok(self.store.get(&keys::space_rules())?.is_some())
     }

@@ -24,9 +24,6 @@ pub struct GlobMatcher {
 pub struct GlobError(String);
 
 /// Compiles a pattern for names: `*` and `?` match within one segment, `**` matches any number of segments.
-///
-/// # Errors
-/// The pattern is not a valid glob.
 pub fn glob(pattern: &str) -> Result<GlobMatcher, GlobError> {
     let is_plain = |text: &str| !text.contains(SPECIAL);
     let shape = if is_plain(pattern) {
@@ -42,9 +39,6 @@ pub fn glob(pattern: &str) -> Result<GlobMatcher, GlobError> {
 }
 
 /// The regular expression that a pattern stands for.
-///
-/// # Errors
-/// The pattern is not a valid glob.
 pub fn regex(pattern: &str) -> Result<String, GlobError> {
     parsed(pattern).map(|glob| glob.regex().to_owned()).map_err(|error| GlobError(error.to_string()))
 }

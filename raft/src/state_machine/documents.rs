@@ -137,9 +137,6 @@ pub(super) fn stale_retention(
 }
 
 /// Loads and compiles the stored rules.
-///
-/// # Errors
-/// Damaged data.
 pub(crate) fn load_rules(reader: &dyn Reader) -> Result<Rules, StorageError> {
     compiled(stored(reader, &keys::rules())?, stored(reader, &keys::space_rules())?)
 }

@@ -20,9 +20,6 @@ pub(crate) struct ClusterLayout {
 
 impl ClusterLayout {
     /// Loads the stored layout.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn load(reader: &dyn Reader) -> Result<Self, StorageError> {
         let key = keys::layout();
         let Some(stored) = reader.get(&key)? else { return Ok(Self::default()) };

@@ -39,9 +39,6 @@ pub(crate) fn split(key: Vec<u8>, value: Vec<u8>) -> Result<PresentRows, Storage
 }
 
 /// The complete value of a row, whose value in the store is `stored`.
-///
-/// # Errors
-/// A part is missing.
 pub(crate) fn join<V: AsRef<[u8]> + Into<Vec<u8>>>(
     key: &[u8],
     stored: V,

@@ -32,9 +32,6 @@ const ROWS: usize = 256;
 
 impl Requests {
     /// Loads them from the rows.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn load(reader: &dyn Reader) -> Result<Self, StorageError> {
         let floor = reader.get(&keys::request_floor())?.map_or(Ok(0), |row| wire::decode(Kind::Row, &row))?;
         let (mut applied, mut after) = (BTreeMap::new(), None);

@@ -35,9 +35,6 @@ pub(crate) struct Checksum(u64);
 impl Checksum {
     /// The checksum of a stored state that has applied the log up to `index`. Reads all rows if a release with
     /// other checksums, or without any, wrote it.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(super) fn load(store: &StateRows, index: u64) -> Result<Self, StorageError> {
         Self::stored(store, index)?.map_or_else(|| Self::of(store), Ok)
     }
@@ -46,9 +43,6 @@ impl Checksum {
     ///
     /// When sled opens a database and finds damage in what was written since the last start, it skips that part without an
     /// error. Rows are then missing, or have earlier values.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn verify(store: &StateRows) -> Result<(), StorageError> {
         let found = Self::of(store)?;
         let expected = match Applied::load(|key| store.get(key))?.log_id {
@@ -78,9 +72,6 @@ impl Checksum {
     }
 
     /// The checksum of all rows.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn of(store: &StateRows) -> Result<Self, StorageError> {
         // Pages are scattered over the file, so a single reader would mostly wait for the disk.
         let parts = map_at_once(&Keyspace::ALL, |space| Self::of_keyspace(store, *space));

@@ -33,8 +33,6 @@ impl Received {
         Self(Some(install))
     }
 
-    /// # Errors
-    /// They have already been installed.
     pub(crate) fn into_install(mut self) -> Result<Box<dyn Install>, StorageError> {
         self.0.take().ok_or(StorageError::Closed)
     }

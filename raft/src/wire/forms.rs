@@ -148,9 +148,6 @@ impl From<&Entry> for EntryForm {
 impl EntryForm {
     /// Converts it to openraft's entry. This is not a `TryFrom`, which would conflict with one of openraft's
     /// implementations.
-    ///
-    /// # Errors
-    /// openraft refuses the membership.
     pub(crate) fn into_entry(self) -> Result<Entry, StorageError> {
         let payload = match self.payload {
             PayloadForm::Blank => EntryPayload::Blank,

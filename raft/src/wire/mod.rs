@@ -87,17 +87,11 @@ pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, Storag
 }
 
 /// Encodes an entry of the log.
-///
-/// # Errors
-/// See [`encode`].
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, StorageError> {
     encode(Kind::Entry, &EntryForm::from(entry))
 }
 
 /// Decodes an entry of the log.
-///
-/// # Errors
-/// See [`decode`].
 pub(crate) fn decode_entry(bytes: &[u8]) -> Result<Entry, StorageError> {
     decode::<EntryForm>(Kind::Entry, bytes)?.into_entry()
 }

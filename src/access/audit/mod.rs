@@ -88,9 +88,6 @@ struct AuditState {
 
 impl AuditLog {
     /// Starts the threads that write. Each half of the log gets half of the maximum size.
-    ///
-    /// # Errors
-    /// A thread cannot be started.
     pub(crate) fn start(dir: &Path, node: &str, config: &AuditConfig) -> std::io::Result<Self> {
         let half = AuditConfig { max_size: ByteSize::b(config.max_size.as_u64() / 2), ..config.clone() };
         let stdout = if config.stdout { Some(stdout()?) } else { None };
@@ -135,7 +132,7 @@ impl AuditLog {
         self.0.known.is_broken()
     }
 
-    /// Writes and syncs the remaining records. Blocks.
+    /// Writes and syncs the remaining records. Does blocking I/O.
     pub(crate) fn close(&self) {
         self.0.known.close();
         self.0.anonymous.close();

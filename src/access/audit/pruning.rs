@@ -48,7 +48,7 @@ pub(super) struct Pruner {
 }
 
 impl Pruner {
-    /// Deletes what is too old or too much, and reports the clients whose records were deleted first. Blocks.
+    /// Deletes what is too old or too much, and reports the clients whose records were deleted first. Does blocking I/O.
     pub(super) fn prune(&mut self, dir: &Path, config: &AuditConfig, shortage: &Shortage) -> io::Result<()> {
         for (modified, path) in files(dir)? {
             if modified.elapsed().is_ok_and(|age| age > config.max_age) && !begins_with(&path, CURRENT) {

@@ -25,7 +25,7 @@ pub(crate) enum SearchError {
 }
 
 impl AuditLog {
-    /// The newest matching records of this node, the oldest first, at most [`FOUND_MAX`]. Blocks.
+    /// The newest matching records of this node, the oldest first, at most [`FOUND_MAX`]. Does blocking I/O.
     ///
     /// # Errors
     /// A file cannot be read, or other searches take too long.

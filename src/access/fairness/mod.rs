@@ -79,9 +79,6 @@ impl PoolClient {
 }
 
 /// [`PoolClient::turn`] for the client that this task works for, if there is one.
-///
-/// # Errors
-/// As there.
 pub(crate) async fn turn() -> Result<Option<Turn>, Refused> {
     match PoolClient::current() {
         Some(pool_client) => pool_client.turn().await,

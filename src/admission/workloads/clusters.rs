@@ -54,9 +54,6 @@ impl RunningWorkloads {
     }
 
     /// The wanted entries in the last report of a cluster.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn report_of(
         &self,
         reporter: &Reporter,

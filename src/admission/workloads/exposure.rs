@@ -157,9 +157,6 @@ impl RunningWorkloads {
     }
 
     /// Asks the reports of all images that run, or `only` of those in one cluster.
-    ///
-    /// # Errors
-    /// Those of [`RunningWorkloads::survey`].
     pub(crate) async fn exposure(
         &self,
         inspector: &Inspector,
@@ -233,7 +230,7 @@ impl RunningWorkloads {
     }
 }
 
-/// Each manifest that pods run, and the one that a new pod would get, for each name. Blocks.
+/// Each manifest that pods run, and the one that a new pod would get, for each name. Does blocking I/O.
 fn in_use(
     survey: &Survey,
     registry: &Registry,

@@ -259,9 +259,6 @@ impl RunningWorkloads {
     }
 
     /// The images that are admitted now, but would not be if these documents were applied and deleted.
-    ///
-    /// # Errors
-    /// As [`RunningWorkloads::images`].
     pub(crate) async fn stopped_by(
         &self,
         applied: Vec<Document>,

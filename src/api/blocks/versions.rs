@@ -38,7 +38,7 @@ pub(super) enum VersionChoice {
 pub(super) struct Versions(pub(super) Vec<PlannedVersion>);
 
 impl Versions {
-    /// Those in the history of a tag, and the manifests that its pods `run`. Blocks.
+    /// Those in the history of a tag, and the manifests that its pods `run`. Does blocking I/O.
     pub(super) fn stored(
         registry: &Registry,
         repository: &RepositoryName,

@@ -271,7 +271,7 @@ async fn put_once(
     Ok(changes)
 }
 
-/// Gives the document `revocations` the text to store: an old backup or an old file must not make tokens valid again. Blocks.
+/// Gives the document `revocations` the text to store: an old backup or an old file must not make tokens valid again. Does blocking I/O.
 fn keep_revocations(
     registry: &Registry,
     in_force: &InForce,
@@ -295,7 +295,7 @@ fn keep_revocations(
     Ok(())
 }
 
-/// Refuses two documents that would follow the same repository. The second would never take effect. Blocks.
+/// Refuses two documents that would follow the same repository. The second would never take effect. Does blocking I/O.
 fn check_follows(registry: &Registry, documents: &[Document], deleted: &[DocumentName]) -> Result<(), HttpError> {
     let (leading, mut kept): (Vec<_>, Vec<_>) =
         registry.follows()?.into_iter().partition(|it| it.role == FollowRole::Leading);
@@ -317,7 +317,7 @@ fn check_follows(registry: &Registry, documents: &[Document], deleted: &[Documen
     Ok(())
 }
 
-/// Refuses to delete documents that were put after a revision. Below [`level::UNCHANGED_SINCE`], apply cannot. Blocks.
+/// Refuses to delete documents that were put after a revision. Below [`level::UNCHANGED_SINCE`], apply cannot. Does blocking I/O.
 fn check_unchanged(registry: &Registry, deleted: &[DocumentName], since: Option<u64>) -> Result<(), HttpError> {
     for name in deleted {
         let current = registry.document_version(name, None)?.map_or(0, |(began, _)| began);
@@ -328,7 +328,7 @@ fn check_unchanged(registry: &Registry, deleted: &[DocumentName], since: Option<
     Ok(())
 }
 
-/// The revision of the version in force, 0 for none, and what applying the document would do. Blocks.
+/// The revision of the version in force, 0 for none, and what applying the document would do. Does blocking I/O.
 fn compare(registry: &Registry, document: &Document, terms: Terms) -> Result<(u64, DocumentResult), HttpError> {
     let name = &document.name;
     let (last_change, text) =
@@ -351,7 +351,7 @@ fn compare(registry: &Registry, document: &Document, terms: Terms) -> Result<(u6
     Ok((current, if text.is_some() { DocumentResult::Changed } else { DocumentResult::Created }))
 }
 
-/// Whether the history of a document has this text. Blocks.
+/// Whether the history of a document has this text. Does blocking I/O.
 fn was_in_force(registry: &Registry, document: &Document) -> Result<bool, StorageError> {
     let mut before = None;
     while let Some((revision, version)) = registry.document_version(&document.name, before)? {

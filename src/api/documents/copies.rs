@@ -70,7 +70,7 @@ impl CopyChanges {
         .await
     }
 
-    /// Decides about a new text for a copy, or its deletion. Blocks.
+    /// Decides about a new text for a copy, or its deletion. Does blocking I/O.
     fn add(
         &mut self,
         registry: &Registry,
@@ -107,7 +107,7 @@ impl CopyChanges {
     }
 }
 
-/// The secrets that an account would lose, if a change does nothing else. Blocks.
+/// The secrets that an account would lose, if a change does nothing else. Does blocking I/O.
 fn lost_secrets(
     registry: &Registry,
     name: &DocumentName,

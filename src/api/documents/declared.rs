@@ -166,7 +166,7 @@ async fn record(node: &Node, installation: &Installation, digest: Digest) -> Res
     installation.note_applied(&AppliedNote { digest, newest }).await.map_err(unavailable)
 }
 
-/// The document that has changed last, and that revision. Blocks.
+/// The document that has changed last, and that revision. Does blocking I/O.
 fn newest_version(registry: &Registry) -> Result<Option<(DocumentName, u64)>, StorageError> {
     let mut versions = Vec::new();
     for name in registry.document_names()? {
@@ -175,7 +175,7 @@ fn newest_version(registry: &Registry) -> Result<Option<(DocumentName, u64)>, St
     Ok(versions.into_iter().max_by_key(|(_, revision)| *revision))
 }
 
-/// Blocks.
+/// Does blocking I/O.
 fn parse(text: &str) -> Result<Vec<Document>, HttpError> {
     if text.len() > CHANGE_MAX {
         return Err(refused(format_args!("the documents have more than {CHANGE_MAX} bytes")));

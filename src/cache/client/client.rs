@@ -91,9 +91,6 @@ impl RemoteClient {
     }
 
     /// Sends a request for a path after `/v2/`.
-    ///
-    /// # Errors
-    /// The registry cannot be reached, or refuses.
     pub(super) async fn send(&self, request: &RemoteRequest<'_>, path: &str) -> Result<Response, RemoteError> {
         let result = Box::pin(self.send_with_login(request, path)).await;
         self.observed.outages.note(request.upstream, &request.image, path, &result);

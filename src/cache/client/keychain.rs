@@ -63,9 +63,6 @@ impl Keychain {
 
     /// The credentials for a repository; `None` if the upstream has no file of them. `since`: what a helper answered
     /// before then was refused.
-    ///
-    /// # Errors
-    /// The file cannot be read.
     pub(super) async fn find(
         &self,
         upstream: &Upstream,
@@ -126,7 +123,7 @@ impl Keychain {
     }
 }
 
-/// Reads a file of credentials. Blocks.
+/// Reads a file of credentials. Does blocking I/O.
 fn read(file: &Path, data_dir: Option<&Path>) -> anyhow::Result<DockerConfig> {
     let config = DockerConfig::read(file)?;
     // Otherwise, a document could name a helper through a blob that somebody has pushed.
@@ -137,7 +134,7 @@ fn read(file: &Path, data_dir: Option<&Path>) -> anyhow::Result<DockerConfig> {
     Ok(config)
 }
 
-/// Asks a helper. Blocks.
+/// Asks a helper. Does blocking I/O.
 fn run(name: &str, server: &str, is_node: bool) -> Result<RemoteLogin, NoCredentials> {
     let helper = CredentialHelper::named(name);
     let answer = helper.and_then(|helper| if is_node { helper.unattended(HELPER_LIMIT) } else { helper }.get(server));

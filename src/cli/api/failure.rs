@@ -75,9 +75,6 @@ impl fmt::Display for GaveUp {
 }
 
 /// Returns the response if its status is a success.
-///
-/// # Errors
-/// The error that the node reported.
 pub(in crate::cli) async fn succeeded(answer: Response) -> Result<Response, Failure> {
     let status = answer.status();
     let is_final = status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
@@ -115,9 +112,6 @@ pub(in crate::cli) async fn with_retries<T>(mut work: impl AsyncFnMut() -> Resul
 }
 
 /// Returns the response if its status is a success.
-///
-/// # Errors
-/// The error that the node reported.
 pub(in crate::cli) async fn accepted(answer: Response) -> anyhow::Result<Response> {
     let status = answer.status();
     if status.is_success() {

@@ -47,9 +47,6 @@ impl Node {
     }
 
     /// Replaces the stored password after it was changed, if this command has logged in with it. A token stays as it is.
-    ///
-    /// # Errors
-    /// docker's store cannot be changed.
     pub(in crate::cli) fn remember_password(&self, password: &str) -> anyhow::Result<()> {
         let Some((used, old)) = self.url().and_then(|url| Some((url, self.stored_login(url)?))) else { return Ok(()) };
         if is_token(&old.password) {

@@ -42,9 +42,6 @@ pub(super) async fn fetch(node: &Node) -> anyhow::Result<Vec<EndedAccount>> {
 }
 
 /// What has ended according to an entry of an archive. `documents` are those of the entry.
-///
-/// # Errors
-/// The entry is damaged.
 pub(super) fn read(entry: &Descriptor, documents: &[Document]) -> anyhow::Result<Vec<EndedAccount>> {
     let Some(text) = entry.annotations.get(ENDED) else { return Ok(Vec::new()) };
     let mut accounts: Vec<EndedAccount> = serde_json::from_str(text).context("the archive is damaged")?;

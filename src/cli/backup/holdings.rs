@@ -41,17 +41,11 @@ impl Shortfall {
 
 impl<'a> Holdings<'a> {
     /// `present` is what can be read from the archive.
-    ///
-    /// # Errors
-    /// The index of an export cannot be read.
     pub(super) async fn of(archive: &'a Archive, present: HashSet<Digest>) -> anyhow::Result<Self> {
         Ok(Self { archive, present, elsewhere: elsewhere(archive).await?, manifests: HashMap::new() })
     }
 
     /// Everything that an export names.
-    ///
-    /// # Errors
-    /// A manifest cannot be read.
     pub(super) async fn used_by(&mut self, index: &Index) -> anyhow::Result<HashSet<Digest>> {
         self.read(index).await?;
         let mut used: HashSet<Digest> = index.manifests.iter().map(|entry| entry.digest).collect();
@@ -62,9 +56,6 @@ impl<'a> Holdings<'a> {
     }
 
     /// What an export needs that the archive lacks.
-    ///
-    /// # Errors
-    /// A manifest cannot be read.
     pub(super) async fn shortfall(&mut self, index: &Index) -> anyhow::Result<Shortfall> {
         self.read(index).await?;
         let inventory = Inventory::of(self.archive, index).await;
@@ -110,9 +101,6 @@ impl<'a> Holdings<'a> {
 }
 
 /// What exports with `--since` have left out, because the site has it.
-///
-/// # Errors
-/// The index of an export cannot be read.
 pub(super) async fn elsewhere(archive: &Archive) -> anyhow::Result<HashSet<Digest>> {
     let mut elsewhere = HashSet::new();
     for export in archive.list(EXPORTS).await? {

@@ -32,8 +32,6 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// # Errors
-    /// The manifest is not valid.
     pub(super) fn parse(digest: &Digest, media_type: Option<&str>, manifest: &[u8]) -> anyhow::Result<Self> {
         let document = ManifestDocument::parse_from(ManifestSource::Served, media_type, manifest)
             .map_err(|reason| anyhow!("the manifest {digest} is not valid: {reason}"))?;

@@ -71,8 +71,6 @@ impl Missing {
         self.0.lock().end.get_or_insert_with(|| reason.root_cause().to_string());
     }
 
-    /// # Errors
-    /// Nothing else can be copied.
     pub(super) fn check_end(&self) -> anyhow::Result<()> {
         self.0.lock().end.as_ref().map_or(Ok(()), |reason| Err(anyhow!("{reason}").context(GaveUp::AtOnce)))
     }

@@ -66,8 +66,6 @@ pub(super) struct OtherRegistry {
 }
 
 impl OtherRegistry {
-    /// # Errors
-    /// The URL is invalid.
     pub(super) fn open(url: &str, credentials: Option<PathBuf>, missing: Missing) -> anyhow::Result<Self> {
         let (root, folder) = crate::values::url::registry(url).map_err(|reason| anyhow!("{reason}"))?;
         ensure!(
@@ -158,9 +156,6 @@ impl OtherRegistry {
     }
 
     /// Whether the registry has a manifest.
-    ///
-    /// # Errors
-    /// It does not answer, or refuses.
     pub(super) async fn has(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
         Ok(optional(self.resolve(repository, Reference::Digest(*digest)).await)?.is_some())
     }
@@ -180,9 +175,6 @@ impl OtherRegistry {
     }
 
     /// What refers to a manifest, such as signatures. If that is unknown, it is noted under the name of the `image`.
-    ///
-    /// # Errors
-    /// The registry does not answer.
     pub(super) async fn referrers(
         &self,
         repository: &RepositoryName,
@@ -225,9 +217,6 @@ impl OtherRegistry {
     }
 
     /// The bytes of a blob; `None` if the registry does not have it. The registry here compares them with the digest.
-    ///
-    /// # Errors
-    /// The registry refuses, or does not answer.
     pub(super) async fn blob(
         &self,
         repository: &RepositoryName,

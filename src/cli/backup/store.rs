@@ -134,18 +134,12 @@ impl Archive {
     }
 
     /// Lists the objects in a folder.
-    ///
-    /// # Errors
-    /// The archive cannot be read.
     pub(super) async fn list(&self, folder: &str) -> anyhow::Result<Vec<ObjectMeta>> {
         let listed = self.store.list(Some(&Path::from(folder))).try_collect().await;
         listed.map_err(plain).with_context(|| format!("cannot list {self}/{folder}"))
     }
 
     /// The blobs in the archive.
-    ///
-    /// # Errors
-    /// The archive cannot be read.
     pub(super) async fn blobs(&self) -> anyhow::Result<HashMap<Digest, ObjectMeta>> {
         let digest = |object: &ObjectMeta| {
             let mut parts = object.location.parts().skip(1);
@@ -156,9 +150,6 @@ impl Archive {
     }
 
     /// All blobs and manifests with their sizes in bytes.
-    ///
-    /// # Errors
-    /// The archive cannot be read.
     pub(super) async fn contents(&self) -> anyhow::Result<HashSet<(Digest, u64)>> {
         Ok(self.blobs().await?.into_iter().map(|(digest, object)| (digest, object.size)).collect())
     }
@@ -207,9 +198,6 @@ impl Archive {
 
     /// The bytes of a blob. If the connection breaks, reading continues where it stopped, for as long as this brings more:
     /// over a slow line, a large layer takes hours.
-    ///
-    /// # Errors
-    /// The archive does not have it, or cannot be read.
     pub(super) async fn blob(
         &self,
         digest: &Digest,
@@ -222,9 +210,6 @@ impl Archive {
     }
 
     /// The bytes of a manifest, if they have the expected digest.
-    ///
-    /// # Errors
-    /// The archive does not have it, or it is damaged.
     pub(super) async fn manifest(&self, digest: &Digest) -> anyhow::Result<Bytes> {
         let bytes = self.read(&blob_path(digest)).await?;
         let found = Digest::of(digest.algorithm(), &bytes);
@@ -233,9 +218,6 @@ impl Archive {
     }
 
     /// Reads a JSON document.
-    ///
-    /// # Errors
-    /// It does not exist, or has another form.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         let bytes = self.read(&Path::from(path)).await?;
         serde_json::from_slice(&bytes).with_context(|| match path {
@@ -257,9 +239,6 @@ impl Archive {
     }
 
     /// Writes a JSON document.
-    ///
-    /// # Errors
-    /// It cannot be written.
     pub(super) async fn put(&self, path: &str, document: &impl Serialize) -> anyhow::Result<()> {
         let (location, bytes) = (Path::from(path), PutPayload::from(serde_json::to_vec(document)?));
         let mut put = self.writer().put(&location, bytes.clone()).await;
@@ -274,9 +253,6 @@ impl Archive {
     }
 
     /// Whether there is an object at this path.
-    ///
-    /// # Errors
-    /// The archive cannot be read.
     pub(super) async fn has(&self, path: &str) -> anyhow::Result<bool> {
         match self.store.head(&Path::from(path)).await {
             Ok(_) => Ok(true),
@@ -293,10 +269,7 @@ impl Archive {
     }
 
     /// Deletes files that interrupted exports have left, if they are older than this. In buckets, a lifecycle rule deletes
-    /// them. Blocks.
-    ///
-    /// # Errors
-    /// They cannot be deleted.
+    /// them. Does blocking I/O.
     pub(super) fn remove_unfinished(&self, age: Duration) -> anyhow::Result<()> {
         for algorithm in ["sha256", "sha512"] {
             let Ok(files) = std::fs::read_dir(FilePath::new(&self.name).join("blobs").join(algorithm)) else {
@@ -315,9 +288,6 @@ impl Archive {
     }
 
     /// Deletes an object.
-    ///
-    /// # Errors
-    /// It cannot be deleted.
     pub(super) async fn delete(&self, path: &Path) -> anyhow::Result<()> {
         match self.store.delete(path).await {
             // Some stores report this if the answer to a first attempt was lost.

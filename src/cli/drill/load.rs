@@ -132,8 +132,6 @@ impl Rehearsal {
         repositories
     }
 
-    /// # Errors
-    /// More pushes could not be checked.
     fn require_room(&self) -> anyhow::Result<()> {
         let is_full = self.ledger.lock().is_full() || self.tag.lock().is_full();
         anyhow::ensure!(!is_full, "the drill has reached the maximum number of pushes");

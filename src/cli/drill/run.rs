@@ -49,9 +49,6 @@ pub(super) struct Order {
 }
 
 /// Runs a drill. Its images are deleted afterwards, even if it failed or was interrupted.
-///
-/// # Errors
-/// The drill could not be completed.
 pub(super) async fn run(named: &Node, order: &Order) -> anyhow::Result<Report> {
     let observer = Observer::new(named, order.mode).await?;
     let rehearsal = Arc::new(Rehearsal::begin(observer.registry.clone()));

@@ -60,9 +60,6 @@ pub(super) struct Advice {
 
 impl Containerd {
     /// Reads its configuration below the root directory of the machine, unless the operator has `named` the directory.
-    ///
-    /// # Errors
-    /// A file cannot be read or is not valid.
     pub(super) fn find(root: &Path, named: Option<&Path>) -> anyhow::Result<Self> {
         let of_rancher = OF_RANCHER.into_iter().find(|file| locate(root, Path::new(file)).exists());
         let usual = Path::new(of_rancher.unwrap_or(USUAL_FILE));

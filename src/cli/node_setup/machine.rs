@@ -63,9 +63,6 @@ pub(super) fn matching(root: &Path, pattern: &Path) -> Vec<PathBuf> {
 }
 
 /// What a program prints. Its input and output must fit into a pipe.
-///
-/// # Errors
-/// It cannot be started, fails, or takes too long.
 pub(super) fn output_of(program: &Path, argument: &str, input: &str) -> anyhow::Result<String> {
     let mut command = Command::new(program);
     let mut child = command.arg(argument).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;

@@ -149,9 +149,6 @@ impl NodeSetup {
     }
 
     /// Writes the files and, with `--watch`, deletes those of registries that are no longer named. Returns what an operator should know.
-    ///
-    /// # Errors
-    /// They cannot be written, or have no effect.
     fn set_up(
         &self,
         runtime: &Handle,

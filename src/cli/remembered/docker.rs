@@ -24,9 +24,6 @@ pub(in crate::cli) struct DockerStore {
 
 impl DockerStore {
     /// Reads the file of this user.
-    ///
-    /// # Errors
-    /// It exists, but cannot be read or is damaged.
     pub(in crate::cli) fn open() -> anyhow::Result<Self> {
         match super::directory("DOCKER_CONFIG", ".docker") {
             Some(directory) => Self::read(directory.join("config.json")),
@@ -42,9 +39,6 @@ impl DockerStore {
     }
 
     /// The credentials for the host and port of a URL.
-    ///
-    /// # Errors
-    /// The helper for this host failed.
     pub(in crate::cli) fn get(&self, url: &Url) -> anyhow::Result<Option<Credentials>> {
         if let Some(helper) = self.helper(url)? {
             return Ok(helper.get(url.authority())?.map(|(name, password)| Credentials { name, password }));

@@ -79,10 +79,7 @@ pub(in crate::cli) struct Registries {
 }
 
 impl Registries {
-    /// Reads the file. Blocks.
-    ///
-    /// # Errors
-    /// It exists, but cannot be read or is damaged.
+    /// Reads the file. Does blocking I/O.
     pub(in crate::cli) fn load() -> anyhow::Result<Self> {
         let Some(file) = file() else { return Ok(Self::default()) };
         toml::from_str(&super::read(&file)?).map_err(|error| {
@@ -90,10 +87,7 @@ impl Registries {
         })
     }
 
-    /// Replaces the file. Blocks.
-    ///
-    /// # Errors
-    /// It cannot be written.
+    /// Replaces the file. Does blocking I/O.
     pub(in crate::cli) fn save(&self) -> anyhow::Result<()> {
         let file = file().context("there is no place to remember the registry: set HOME or XDG_CONFIG_HOME")?;
         super::write(&file, &toml::to_string(self)?)
@@ -119,9 +113,6 @@ impl Registries {
     }
 
     /// As [`Self::named`].
-    ///
-    /// # Errors
-    /// There is none.
     pub(in crate::cli) fn require(&self, address: &Address) -> anyhow::Result<&KnownRegistry> {
         let Some(known) = self.named(address) else {
             let (name, url) = (address.name(), address.origin());

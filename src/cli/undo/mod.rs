@@ -172,9 +172,6 @@ impl Undo {
 }
 
 /// Restores a deleted repository.
-///
-/// # Errors
-/// It is not kept, or no node answers.
 pub(super) async fn restore(query: &Query, repository: &RepositoryName) -> anyhow::Result<()> {
     let (report, _) =
         post(&query.node, &format!("/api/v1/deleted-repositories/{repository}/restore"), |request| request).await?;

@@ -109,10 +109,7 @@ pub(super) struct Pending {
     pub(super) blocks_floor: u64,
 }
 
-/// The events after a place, or after the stored cursor if that is further. `applied` must have been applied. Blocks.
-///
-/// # Errors
-/// Damaged data.
+/// The events after a place, or after the stored cursor if that is further. `applied` must have been applied. Does blocking I/O.
 pub(super) fn pending(
     registry: &Registry,
     documents: &InForce,

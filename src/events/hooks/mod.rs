@@ -83,10 +83,7 @@ impl Hooks {
         &self.supervisor
     }
 
-    /// The status of each hook, by name. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The status of each hook, by name. Does blocking I/O.
     pub(crate) fn statuses(&self) -> Result<Vec<HookStatus>, StorageError> {
         let (registry, now_ms) = (self.consensus.registry(), self.consensus.now_ms());
         let hooks = self.documents.hooks(registry)?.into_iter();
@@ -97,15 +94,12 @@ impl Hooks {
         hooks.filter_map(|(name, _)| status(name).transpose()).collect()
     }
 
-    /// The problems of all hooks. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The problems of all hooks. Does blocking I/O.
     pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
         Ok(self.statuses()?.iter().flat_map(HookStatus::problems).collect())
     }
 
-    /// Registers the lag of each hook. Blocks.
+    /// Registers the lag of each hook. Does blocking I/O.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let lags = Family::<[(&str, String); 1], Gauge>::default();
         for HookStatus { name, lag_seconds, .. } in self.statuses().unwrap_or_default() {
@@ -114,10 +108,7 @@ impl Hooks {
         registry.register_with_unit("hook_lag", "How long the next event of a hook has waited", Unit::Seconds, lags);
     }
 
-    /// A hook and its cursor; `None` if there is no such hook. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// A hook and its cursor; `None` if there is no such hook. Does blocking I/O.
     pub(crate) fn find(&self, name: &DocumentName) -> Result<Option<(Arc<Hook>, Cursor)>, StorageError> {
         let registry = self.consensus.registry();
         let hook = self.documents.hooks(registry)?.into_iter().find(|(other, _)| other == name);

@@ -108,7 +108,7 @@ impl Sender {
 }
 
 impl Secrets {
-    /// Blocks.
+    /// Does blocking I/O.
     fn read(hook: &Hook, folder: &Path) -> anyhow::Result<Self> {
         fn parsed<T>(folder: &Path, name: &str, parse: fn(&str) -> Result<T, String>) -> anyhow::Result<T> {
             let file = folder.join(name);

@@ -26,9 +26,6 @@ pub(crate) enum RepositoryFilter {
 
 impl RepositoryFilter {
     /// Parses a glob for repositories. Without wildcards, it is a name.
-    ///
-    /// # Errors
-    /// The text is not a valid glob.
     pub(crate) fn parse(pattern: &str) -> Result<Self, String> {
         match pattern.parse() {
             Ok(name) => Ok(Self::Repository(name)),

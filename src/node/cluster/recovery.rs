@@ -42,12 +42,12 @@ pub(crate) enum StartRequest {
 impl StartRequest {
     const ALL: [(Self, &'static str); 2] = [(Self::Recover, "recover"), (Self::Rebuild, "rebuild")];
 
-    /// Has the node do this at its next start. Blocks.
+    /// Has the node do this at its next start. Does blocking I/O.
     pub(crate) fn request(self, dir: &Path) -> anyhow::Result<()> {
         self.write(dir, "")
     }
 
-    /// Withdraws a request. Blocks.
+    /// Withdraws a request. Does blocking I/O.
     pub(crate) fn cancel(dir: &Path) -> anyhow::Result<()> {
         Ok(durable_file::remove(&dir.join(FILE))?)
     }
@@ -81,7 +81,7 @@ impl StartRequest {
     }
 }
 
-/// Whether this node will form a new cluster at its next start. Blocks.
+/// Whether this node will form a new cluster at its next start. Does blocking I/O.
 pub(crate) fn is_recovery_requested(dir: &Path) -> bool {
     StartRequest::requested(dir).is_ok_and(|task| task == Some(StartRequest::Recover))
 }
@@ -104,10 +104,7 @@ pub(crate) fn withdraw_once_healthy(tasks: &Tasks, consensus: Consensus, dir: Pa
 }
 
 /// Forms a new cluster if this was requested and the old one has no majority. If this is interrupted, the next start begins
-/// again. Blocks.
-///
-/// # Errors
-/// The data is damaged.
+/// again. Does blocking I/O.
 pub(crate) fn recover_if_requested(
     dir: &Path,
     record: NodeRecord,
@@ -138,10 +135,7 @@ pub(crate) fn recover_if_requested(
 }
 
 /// Deletes everything except blobs if this was requested and one of the `peers` has a cluster to join. If this is
-/// interrupted, the next start begins again. Reads nothing that may be damaged. Blocks.
-///
-/// # Errors
-/// A file cannot be deleted.
+/// interrupted, the next start begins again. Reads nothing that may be damaged. Does blocking I/O.
 pub(crate) fn rebuild_if_requested(
     dir: &Path,
     peers: &[String],

@@ -12,7 +12,7 @@ use crate::process::problems::{Problem, ProblemKind};
 /// The most accounts that are reported.
 const REPORTED_MAX: usize = 20;
 
-/// The accounts with a token of another robot, or with a secret that has ended. Blocks.
+/// The accounts with a token of another robot, or with a secret that has ended. Does blocking I/O.
 pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let registry = node.consensus.registry();
     let mut found = BTreeMap::new();

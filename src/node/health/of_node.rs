@@ -19,7 +19,7 @@ use crate::values::timestamp::{expiry, now};
 /// How long DNS may take to learn the new IP address of a node. The caches in Kubernetes need up to a minute.
 const DNS_FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
 
-/// The problems of this node. Blocks.
+/// The problems of this node. Does blocking I/O.
 pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     let mut found: Vec<_> =
         [stopping(node), moved(node), audit(node), damage(node), vanished(node), panicked(node), admission(node)]

@@ -14,7 +14,7 @@ use crate::values::timestamp::{expiry, now};
 /// The most exceptions of one policy that are reported.
 const EXCEPTIONS_MAX: usize = 10;
 
-/// The problems of the state. Blocks.
+/// The problems of the state. Does blocking I/O.
 pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = quotas(node)?;
     found.extend(node.hooks.problems()?);

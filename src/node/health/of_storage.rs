@@ -21,7 +21,7 @@ const SHARED_FREE: u64 = 15;
 const DELETE: &str = "delete images: `flotilla repository list --sort size` shows the largest, and \
     `flotilla repository delete --erase NAME` keeps no history of one, even if it is deleted already";
 
-/// The problems of this node's disk. Blocks.
+/// The problems of this node's disk. Does blocking I/O.
 pub(super) fn of_storage(node: &Node) -> Vec<Problem> {
     let (name, store, size) = (&node.config.name, node.blobs.disk(), node.maintenance.storage_size());
     let enlarge = if node.config.storage_limit.is_some() {

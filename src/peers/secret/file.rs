@@ -125,9 +125,6 @@ impl Secret {
 
     /// Issues a server certificate for these names and addresses. Names that the authority is not valid for are left
     /// out, because clients would refuse the whole certificate.
-    ///
-    /// # Errors
-    /// The certificate cannot be created.
     pub(crate) fn issue(&self, names: &[String]) -> anyhow::Result<CertifiedKey> {
         let valid: Vec<String> = {
             let authority = Pem::parse(self.authority.as_bytes())?.certificates()?;
@@ -181,9 +178,6 @@ impl Secret {
 
 /// The text of a new secret file: one secret line, and a certificate authority for these names, `localhost`, `svc` and
 /// all IP addresses.
-///
-/// # Errors
-/// A name is not a DNS name.
 pub(crate) fn generate(names: &[String]) -> anyhow::Result<String> {
     let secret: [u8; SECRET_BYTES] = rand::random();
     let key = KeyPair::generate()?;

@@ -60,9 +60,6 @@ fn is_written_at_start(config: &Config) -> bool {
 }
 
 /// Writes a new secret, whose authority is valid for the names of this node.
-///
-/// # Errors
-/// The system has no random numbers.
 pub(crate) fn generate_for(config: &Config) -> anyhow::Result<String> {
     // `localhost` and addresses are always included.
     let is_other = |name: &&String| *name != "localhost" && name.parse::<IpAddr>().is_err();
@@ -71,7 +68,7 @@ pub(crate) fn generate_for(config: &Config) -> anyhow::Result<String> {
 }
 
 impl ClusterSecret {
-    /// Reads the configured secret file. A node without peers creates it at its first start. Blocks.
+    /// Reads the configured secret file. A node without peers creates it at its first start. Does blocking I/O.
     ///
     /// # Errors
     /// The file is missing or invalid. The error says what to do.
@@ -84,10 +81,7 @@ impl ClusterSecret {
         Self::existing(file)
     }
 
-    /// Checks that a node with this configuration can open its secret. Blocks.
-    ///
-    /// # Errors
-    /// Those of [`ClusterSecret::open`].
+    /// Checks that a node with this configuration can open its secret. Does blocking I/O.
     pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
         if is_written_at_start(config) { Ok(()) } else { Self::existing(&config.secret_file).map(drop) }
     }
@@ -102,10 +96,7 @@ impl ClusterSecret {
         Self::read(file)
     }
 
-    /// Reads a secret file. Blocks.
-    ///
-    /// # Errors
-    /// It cannot be read, or is invalid.
+    /// Reads a secret file. Does blocking I/O.
     pub(crate) fn read(file: &Path) -> anyhow::Result<Self> {
         Ok(Self { file: file.to_owned(), keys: Keys::new(read(file)?), connections: Arc::default() })
     }
@@ -121,18 +112,12 @@ impl ClusterSecret {
     }
 
     /// Creates the client for connections to other nodes.
-    ///
-    /// # Errors
-    /// The TLS library refuses its configuration.
     pub(crate) fn dialer(&self) -> anyhow::Result<Dialer> {
         let config = self.keys.client_config()?;
         Ok(Dialer::new(move || reqwest::Client::builder().tls_backend_preconfigured(config.clone())))
     }
 
     /// The TLS configuration of the peer port.
-    ///
-    /// # Errors
-    /// The TLS library refuses its configuration.
     pub(crate) fn server_config(&self) -> anyhow::Result<ServerConfig> {
         Ok(self.keys.server_config()?)
     }
@@ -170,10 +155,7 @@ impl ClusterSecret {
     }
 }
 
-/// Reads a secret file. Blocks.
-///
-/// # Errors
-/// It cannot be read, or is invalid.
+/// Reads a secret file. Does blocking I/O.
 pub(crate) fn read(file: &Path) -> anyhow::Result<Secret> {
     let mut text = Vec::new();
     let read = std::fs::File::open(file).and_then(|opened| opened.take(FILE_MAX).read_to_end(&mut text));

@@ -20,7 +20,7 @@ pub(crate) enum Merged {
     },
 }
 
-/// `None` unless both have layers, or both are indexes. Blocks.
+/// `None` unless both have layers, or both are indexes. Does blocking I/O.
 pub(crate) fn merged(first: &[u8], second: &[u8]) -> Option<Merged> {
     let (mut first, second): (Value, Value) =
         (serde_json::from_slice(first).ok()?, serde_json::from_slice(second).ok()?);

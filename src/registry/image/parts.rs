@@ -28,9 +28,6 @@ pub(crate) enum OmittedPart {
 
 impl ImageGraph<'_> {
     /// The parts of these manifests: themselves, their configurations and their layers.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn parts(&self, manifests: impl IntoIterator<Item = Digest>) -> Result<ImageParts, StorageError> {
         let mut parts = ImageParts::default();
         for digest in manifests {
@@ -51,9 +48,6 @@ impl ImageGraph<'_> {
     }
 
     /// The manifests of a deleted image that are only kept for history, each before the indexes that list it.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn deleted_parts(&self, image: Digest) -> Result<Vec<(Digest, ManifestRecord)>, StorageError> {
         let (mut open, mut seen, mut found) = (vec![(image, None)], HashSet::new(), Vec::new());
         while let Some((digest, finished)) = open.pop() {
@@ -72,9 +66,6 @@ impl ImageGraph<'_> {
     }
 
     /// Whether an image has all its blobs; for an index, whether that is so for any platform.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn has_complete_platform(&self, image: Digest) -> Result<bool, StorageError> {
         for (digest, record) in self.manifests(image)? {
             if record.is_some_and(|record| record.manifests.is_empty()) && self.parts([digest])?.gaps.is_empty() {

@@ -211,9 +211,6 @@ impl Maintenance {
     }
 
     /// Whether this node applies the retention rules by itself now: it leads, and they are not new.
-    ///
-    /// # Errors
-    /// They cannot be read.
     pub(crate) async fn is_due_to_retain(&self) -> Result<bool, CollectError> {
         let is_its_turn = self.consensus.quorum_reachable() && self.may_collect();
         Ok(is_its_turn && self.is_in_force_for(&self.current_rules().await?, NOTICE))

@@ -102,7 +102,7 @@ impl Maintenance {
         }
     }
 
-    /// Those of the blobs that belong on this node and are not here. Blocks.
+    /// Those of the blobs that belong on this node and are not here. Does blocking I/O.
     fn still_missing(&self, blobs: SizedBlobs) -> Result<SizedBlobs, StorageError> {
         let mut missing = SizedBlobs::new();
         for (digest, size) in blobs {

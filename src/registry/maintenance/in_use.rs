@@ -75,7 +75,7 @@ impl InUse {
         used
     }
 
-    /// Adds the last report of another cluster, as far as its images are here. Blocks.
+    /// Adds the last report of another cluster, as far as its images are here. Does blocking I/O.
     fn add_report(&mut self, registry: &Registry, cluster: &Reporter, rules: &ImageRules) -> Result<(), StorageError> {
         let mut mentioned = MentionedImages::default();
         for entry in registry.reported_images(&cluster.name)? {
@@ -102,7 +102,7 @@ impl InUse {
         }
     }
 
-    /// Those in some repositories that exist here, as `REPOSITORY:TAG` and `REPOSITORY@DIGEST`. Blocks.
+    /// Those in some repositories that exist here, as `REPOSITORY:TAG` and `REPOSITORY@DIGEST`. Does blocking I/O.
     pub(crate) fn names(&self, registry: &Registry, scope: &FollowScope) -> Result<Vec<String>, StorageError> {
         let mut names = Vec::new();
         for (repository, digest) in &self.digests {
@@ -119,7 +119,7 @@ impl InUse {
     }
 
     /// The manifests of the images in some repositories, and of the indexes whose signatures cover them. They include all
-    /// platforms, but no attachments. Blocks.
+    /// platforms, but no attachments. Does blocking I/O.
     pub(crate) fn images_in(
         &self,
         registry: &Registry,
@@ -151,7 +151,7 @@ impl InUse {
         !self.tags.is_empty() && self.tags.contains(&(repository.clone(), tag.clone()))
     }
 
-    /// The digests in use, and those at which the tags in use point. Blocks.
+    /// The digests in use, and those at which the tags in use point. Does blocking I/O.
     fn resolved(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
         let mut images = self.digests.clone();
         for (repository, tag) in &self.tags {
@@ -161,7 +161,7 @@ impl InUse {
     }
 
     /// The manifests that belong to these images, the indexes whose signatures cover them, and what signers have attached
-    /// to any of these in their own repositories. Blocks.
+    /// to any of these in their own repositories. Does blocking I/O.
     pub(crate) fn manifests(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
         let mut manifests = HashSet::new();
         for (repository, digest) in self.resolved(registry)? {
@@ -178,7 +178,7 @@ impl InUse {
         Ok(manifests)
     }
 
-    /// The manifests of its own repository that an image needs to be admitted and pulled. Blocks.
+    /// The manifests of its own repository that an image needs to be admitted and pulled. Does blocking I/O.
     fn needed_by(&self, images: ImageGraph<'_>, image: Digest) -> Result<Vec<Digest>, StorageError> {
         let mut needed = images.whole([image])?;
         for index in images.signed_containers(image, &self.signatures)? {
@@ -191,7 +191,7 @@ impl InUse {
         Ok(needed)
     }
 
-    /// Finds the indexes for [`InUse::needs_signatures_of`]. Blocks.
+    /// Finds the indexes for [`InUse::needs_signatures_of`]. Does blocking I/O.
     fn with_signing(mut self, registry: &Registry) -> Result<Self, StorageError> {
         for (repository, digest) in self.resolved(registry)? {
             let indexes = ImageGraph::new(registry, &repository).signed_containers(digest, &self.signatures)?;
@@ -232,9 +232,6 @@ impl Maintenance {
     }
 
     /// As [`Maintenance::renew_reports`], without the followers. Two sites that follow each other would otherwise keep asking.
-    ///
-    /// # Errors
-    /// A cluster is silent or has not reported in time.
     pub(crate) async fn renew_cluster_reports(&self, max_wait: Duration) -> Result<bool, CollectError> {
         if self.reporters().all().await?.is_empty() {
             return Ok(false);
@@ -261,25 +258,16 @@ impl Maintenance {
     }
 
     /// As [`Maintenance::in_use`], without what a site has reported when it was a follower of this one.
-    ///
-    /// # Errors
-    /// As [`Maintenance::in_use`].
     pub(crate) async fn in_use_besides(&self, site: Uuid) -> Result<InUse, CollectError> {
         self.in_use_by(Age::New, Some(site)).await
     }
 
     /// The images that were in use a few seconds ago. See [`InUse::may_miss`].
-    ///
-    /// # Errors
-    /// As [`Maintenance::in_use`].
     pub(crate) async fn recently_in_use(&self) -> Result<InUse, CollectError> {
         self.in_use_by(Age::Recent, None).await
     }
 
     /// As [`Maintenance::recently_in_use`], without what a site has reported when it was a follower of this one.
-    ///
-    /// # Errors
-    /// As [`Maintenance::in_use`].
     pub(crate) async fn recently_in_use_besides(&self, site: Option<Uuid>) -> Result<InUse, CollectError> {
         self.in_use_by(Age::Recent, site).await
     }
@@ -319,7 +307,7 @@ impl Maintenance {
         }
     }
 
-    /// Why this node deletes no images until somebody acts; `None` if it does. Blocks.
+    /// Why this node deletes no images until somebody acts; `None` if it does. Does blocking I/O.
     fn why_deleting_is_paused(&self, forbidden: &ForbiddenLists) -> Result<Option<String>, StorageError> {
         let settings = &self.config.kubernetes;
         // Without the chart, an account may only be meant for logins, and disks would fill up if nothing were deleted.
@@ -336,10 +324,7 @@ impl Maintenance {
         })
     }
 
-    /// The problem that this node does not know what runs, if it has rules that delete images. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The problem that this node does not know what runs, if it has rules that delete images. Does blocking I/O.
     pub(crate) fn running_images_unknown(&self) -> Result<Option<Problem>, StorageError> {
         if !self.deletes_images() {
             return Ok(None);

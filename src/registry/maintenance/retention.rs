@@ -80,18 +80,12 @@ pub(crate) struct Expired {
 
 impl Maintenance {
     /// The retention rules in force.
-    ///
-    /// # Errors
-    /// They cannot be read.
     pub(crate) async fn current_rules(&self) -> Result<Versioned<RetentionRules>, CollectError> {
         let maintenance = self.clone();
         Ok(blocking(move || maintenance.documents().retention(maintenance.consensus.registry())).await??)
     }
 
     /// The tags that no rule keeps now, with up to `limit` of them in the list.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn expired_tags(&self, limit: usize) -> Result<Expired, CollectError> {
         let in_force = self.current_rules().await?;
         let is_new = in_force.revision > 0 && !self.is_in_force_for(&in_force, NOTICE);
@@ -100,9 +94,6 @@ impl Maintenance {
     }
 
     /// The same by these rules. If they `are_new`, as if they were applied now.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn expired_if(
         &self,
         rules: Arc<RetentionRules>,

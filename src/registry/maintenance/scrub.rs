@@ -167,7 +167,7 @@ impl Scrub {
         self.counted.damaged.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Stores the position. Blocks.
+    /// Stores the position. Does blocking I/O.
     fn write(&self) {
         let written = serde_json::to_vec(&*self.pass.lock());
         let written = written.map_err(|error| StorageError::corrupt(error.to_string()));
@@ -412,7 +412,7 @@ impl Maintenance {
         .await?
     }
 
-    /// Sets a damaged file aside, so that repair fetches a good copy. Blocks.
+    /// Sets a damaged file aside, so that repair fetches a good copy. Does blocking I/O.
     fn set_aside(&self, digest: &Digest, blob: &BlobFile) -> Result<(), StorageError> {
         self.scrub().damaged();
         let aside = self.blobs.disk().set_aside(blob)?;
@@ -420,7 +420,7 @@ impl Maintenance {
         self.count(digest)
     }
 
-    /// Looks for a file again, and counts it. Blocks.
+    /// Looks for a file again, and counts it. Does blocking I/O.
     fn count(&self, digest: &Digest) -> Result<(), StorageError> {
         if let Some(size) = self.consensus.registry().file_blob(digest)? {
             self.blobs.tally().record(digest, size, self.look_for(digest, size)?);
@@ -430,7 +430,7 @@ impl Maintenance {
 }
 
 /// Returns files to the store that were set aside, but are intact: the memory or the controller may have been at fault.
-/// Blocks.
+/// Does blocking I/O.
 pub(crate) fn take_back(disk: &BlobStore) -> Result<Vec<Digest>, StorageError> {
     let mut returned = Vec::new();
     for file in disk.not_replaced()? {
@@ -457,7 +457,7 @@ impl Verification {
         Self { blob, offset: 0, hasher: Hasher::new(algorithm), sums: Summing::default() }
     }
 
-    /// Whether the whole file has the digest. Blocks.
+    /// Whether the whole file has the digest. Does blocking I/O.
     pub(crate) fn verify(mut self, digest: &Digest) -> std::io::Result<bool> {
         while !self.is_at_end() {
             self.step()?;

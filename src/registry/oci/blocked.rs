@@ -18,9 +18,6 @@ const INDEXES_MAX: usize = 20;
 const SHARED: &str = "build that platform again, or narrow the block with `flotilla block --platform`";
 
 /// The response to the pull of a blocked manifest: 403, or 404 for a client that asks whether it has to push it.
-///
-/// # Errors
-/// Damaged data.
 pub(super) async fn refusal(
     oci: &Oci,
     request: &HttpRequest,
@@ -63,9 +60,6 @@ fn is_before_push(request: &HttpRequest, repository: &Repository) -> bool {
 }
 
 /// The `Warning` for a push of a manifest that cannot be pulled, because it or one of its `entries` is blocked.
-///
-/// # Errors
-/// Damaged data.
 pub(super) async fn warning(oci: &Oci, digest: &Digest, entries: &[Digest]) -> Result<Option<HeaderValue>, HttpError> {
     let mut text = oci.block_refusal(digest)?;
     if text.is_none()

@@ -219,9 +219,6 @@ pub(crate) enum ManifestOrigin {
 }
 
 /// Stores a manifest that no client pushes. With a tag, also moves it, if it meets the condition.
-///
-/// # Errors
-/// Those of a push.
 pub(crate) async fn store(
     oci: &Oci,
     repository: &RepositoryName,
@@ -242,9 +239,6 @@ pub(crate) async fn store(
 }
 
 /// What a list of referrers shows for a stored manifest, according to its bytes.
-///
-/// # Errors
-/// Those of [`bytes()`].
 pub(super) async fn as_referrer(oci: &Oci, digest: &Digest, record: &ManifestRecord) -> Result<Referrer, HttpError> {
     let bytes = bytes(oci, digest, record).await?;
     let media_type = Some(record.media_type.clone());

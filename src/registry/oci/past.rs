@@ -25,9 +25,6 @@ pub(crate) async fn revision(oci: &Oci, request: &HttpRequest) -> Result<Option<
 }
 
 /// Makes sure that a revision has been applied here and is still kept.
-///
-/// # Errors
-/// Those of [`revision`].
 pub(crate) async fn reach(oci: &Oci, revision: u64) -> Result<(), HttpError> {
     wait_for(oci, revision).await?;
     still_kept(oci, revision)

@@ -17,9 +17,6 @@ impl Oci {
     }
 
     /// The first of these manifests that is blocked. An index can list thousands.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(super) async fn first_blocked(&self, digests: &[Digest]) -> Result<Option<Digest>, HttpError> {
         if digests.is_empty() {
             return Ok(None);
@@ -35,17 +32,11 @@ impl Oci {
     }
 
     /// Whether a block stops a manifest.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn is_blocked(&self, digest: &Digest) -> Result<bool, StorageError> {
         Ok(self.consensus.registry().blocked_by(digest)?.is_some())
     }
 
     /// What a client is told about a manifest that is blocked; `None` if it is not.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn block_refusal(&self, digest: &Digest) -> Result<Option<String>, StorageError> {
         let registry = self.consensus.registry();
         let Some(name) = registry.blocked_by(digest)? else { return Ok(None) };
@@ -56,9 +47,6 @@ impl Oci {
     }
 
     /// The oldest revision that can still be read.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn oldest_revision(&self) -> Result<u64, StorageError> {
         self.consensus.registry().history_floor()
     }

@@ -165,10 +165,7 @@ impl Followers {
         format!("{:.32}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex())
     }
 
-    /// The images that are in use at all followers, except at the site `besides`. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// The images that are in use at all followers, except at the site `besides`. Does blocking I/O.
     pub(crate) fn images(&self, besides: Option<Uuid>) -> Result<Vec<UsedAtFollower>, StorageError> {
         let registry = self.consensus.registry();
         let mut found = Vec::new();
@@ -187,13 +184,13 @@ impl Followers {
         Ok(found)
     }
 
-    /// Whether a report is recent enough, and its account may still follow anything. Blocks.
+    /// Whether a report is recent enough, and its account may still follow anything. Does blocking I/O.
     fn counts(&self, record: &FollowerRecord) -> Result<bool, StorageError> {
         let is_recent = self.consensus.now_ms() < record.time_ms.saturating_add(COUNTS_FOR_MS);
         Ok(is_recent && self.permission_of(&record.follower)?(None))
     }
 
-    /// Says whether the account of a follower may follow a repository now, or any at all. Blocks.
+    /// Says whether the account of a follower may follow a repository now, or any at all. Does blocking I/O.
     fn permission_of(
         &self,
         follower: &FollowerIdentity,
@@ -219,7 +216,7 @@ impl Followers {
         })
     }
 
-    /// All followers as far as this node knows. Blocks.
+    /// All followers as far as this node knows. Does blocking I/O.
     fn known(&self) -> Result<Vec<KnownFollower>, StorageError> {
         let registry = self.consensus.registry();
         let mut known = BTreeMap::new();
@@ -262,17 +259,11 @@ impl Followers {
     }
 
     /// What operators are told about each follower.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn statuses(&self) -> Result<Vec<FollowerStatus>, StorageError> {
         Ok(self.current().await?.iter().map(|known| known.status(self.consensus.now_ms())).collect())
     }
 
     /// Waits until each follower that is not silent has the blocks of a revision. Returns those that have not confirmed them.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn await_blocks(
         &self,
         revision: u64,
@@ -345,7 +336,7 @@ impl Followers {
         Ok(())
     }
 
-    /// Compares a report with the state. Blocks.
+    /// Compares a report with the state. Does blocking I/O.
     fn plan(&self, follower: &FollowerIdentity, report: FollowerReport) -> Result<ReportPlan, HttpError> {
         let registry = self.consensus.registry();
         let now_ms = self.consensus.now_ms();
@@ -400,7 +391,7 @@ struct ReportPlan {
     pulls: Vec<Pulled>,
 }
 
-/// Those of the reported images that the follower follows, and that exist here. Blocks.
+/// Those of the reported images that the follower follows, and that exist here. Does blocking I/O.
 fn existing(
     registry: &Registry,
     follower: &FollowerIdentity,

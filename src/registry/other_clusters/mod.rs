@@ -116,10 +116,7 @@ impl Reporters {
         self.heard.lock().entry(name).and_modify(|known| *known = ticket.max(*known)).or_insert(ticket);
     }
 
-    /// All expected clusters, as far as this node knows. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// All expected clusters, as far as this node knows. Does blocking I/O.
     pub(crate) fn known(&self) -> Result<Vec<Reporter>, StorageError> {
         let (registry, heard) = (self.consensus.registry(), self.heard());
         let documents = self.documents.clusters(registry)?;
@@ -136,9 +133,6 @@ impl Reporters {
     }
 
     /// As [`Reporters::known`], without blocking.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn all(&self) -> Result<Vec<Reporter>, StorageError> {
         if self.consensus.registry().kind_revision(DocumentKind::Cluster)? == 0 {
             return Ok(Vec::new());
@@ -148,9 +142,6 @@ impl Reporters {
     }
 
     /// As [`Reporters::all`], after asking the other nodes.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn current(&self) -> Result<Vec<Reporter>, StorageError> {
         let (revision, expected) = (self.consensus.applied_index(), self.all().await?);
         if !expected.is_empty() {
@@ -170,9 +161,6 @@ impl Reporters {
 
     /// Waits until every cluster has been listed after a revision. Returns the names of those that have not, once one of them is
     /// silent or the time is up.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn missing_since(&self, revision: u64, max_wait: Duration) -> Result<Vec<String>, StorageError> {
         let deadline = Instant::now() + max_wait;
         loop {
@@ -186,17 +174,11 @@ impl Reporters {
     }
 
     /// The names of the silent clusters.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) async fn silent(&self) -> Result<Vec<String>, StorageError> {
         Ok(self.current().await?.iter().filter(|it| it.is_silent).map(|it| it.name.name().to_owned()).collect())
     }
 
-    /// A problem for each silent cluster. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// A problem for each silent cluster. Does blocking I/O.
     pub(crate) fn problems(&self) -> Result<Vec<Problem>, StorageError> {
         let problem = |reporter: &Reporter| {
             let (name, message) = (&reporter.name, format!("{}, so retention is paused", reporter.silence()?));

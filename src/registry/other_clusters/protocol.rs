@@ -78,9 +78,6 @@ pub(crate) struct ReportReceipt {
 
 impl ClusterReport {
     /// The report in the form of the state.
-    ///
-    /// # Errors
-    /// A text is too long.
     pub(super) fn into_parts(self) -> Result<(ClusterFacts, Vec<ReportedImage>), String> {
         let Self { identity, mut platforms, mut unchecked_namespaces, images, .. } = self;
         let texts = platforms

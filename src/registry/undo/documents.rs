@@ -6,10 +6,7 @@ use flotilla_storage::StorageError;
 use super::incident::{Incident, account};
 use super::summary::TouchedDocument;
 
-/// Those that still differ from what they were before. Blocks.
-///
-/// # Errors
-/// Damaged data.
+/// Those that still differ from what they were before. Does blocking I/O.
 pub(super) fn changed_by(registry: &Registry, incident: &Incident) -> Result<Vec<TouchedDocument>, StorageError> {
     registry.document_names()?.iter().filter_map(|name| changed(registry, incident, name).transpose()).collect()
 }

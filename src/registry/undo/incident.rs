@@ -103,7 +103,7 @@ pub(super) struct Touched {
 }
 
 impl Touched {
-    /// Reads all changes since the beginning of an incident. Blocks.
+    /// Reads all changes since the beginning of an incident. Does blocking I/O.
     ///
     /// # Errors
     /// Damaged data, or 400 if there are too many.

@@ -43,10 +43,7 @@ struct UndoPlanner<'a> {
 }
 
 impl UndoPlan {
-    /// Plans the undo of an incident. Blocks.
-    ///
-    /// # Errors
-    /// Those of [`Touched::by`].
+    /// Plans the undo of an incident. Does blocking I/O.
     pub(super) fn of(registry: &Registry, rules: &Rules, incident: &Incident) -> Result<Self, HttpError> {
         let unchanged_since = rfc3339(registry.last_change_ms()? + 1);
         let touched = &Touched::by(registry, incident)?;

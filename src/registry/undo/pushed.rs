@@ -12,10 +12,7 @@ use crate::registry::image::ImageGraph;
 /// How many present and former tags of a manifest are read to tell whether it is an attachment.
 const TAGS_READ: usize = 20;
 
-/// Lists them, without their tags and users. Those that were only brought back from the history are left out. Blocks.
-///
-/// # Errors
-/// Damaged data.
+/// Lists them, without their tags and users. Those that were only brought back from the history are left out. Does blocking I/O.
 pub(super) fn list(registry: &Registry, touched: &Touched) -> Result<Vec<PushedManifest>, StorageError> {
     let (mut pushed, mut parts, mut copies) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
     for (digest, repositories) in &touched.spread {

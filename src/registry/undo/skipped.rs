@@ -12,9 +12,6 @@ use crate::registry::image::ImageGraph;
 const CHANGED: &str = "it was changed during the undo: run this again";
 
 /// Everything that an undo has not achieved, according to a plan that was made right after it. Does blocking I/O.
-///
-/// # Errors
-/// Damaged data.
 pub(super) fn conflicts(registry: &Registry, rules: &Rules, rest: UndoPlan) -> Result<Vec<UndoConflict>, StorageError> {
     let deleting = registry.deletions()?;
     let mut conflicts = rest.report.conflicts;

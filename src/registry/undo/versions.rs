@@ -21,9 +21,6 @@ impl Untouched {
     /// Goes back from `revision` until a version is not part of the incident. One that an earlier undo has put back stands for its
     /// original, so undos can follow each other. `version_at` reads the version at a revision, and `floor` up to which revision
     /// changes are forgotten by now.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(super) fn find(
         incident: &Incident,
         revision: u64,

@@ -20,9 +20,6 @@ pub(crate) struct Finished {
 impl SessionGuard {
     /// Ends the session. Its bytes become the blob `digest` of its repository. After an error, the session is as it was
     /// before this request. But once the bytes are durable here, only a retry of this request can end the session.
-    ///
-    /// # Errors
-    /// See [`UploadError`].
     pub(crate) async fn finish(self, digest: Digest) -> Result<Finished, UploadError> {
         // A separate task, because all bytes have arrived: if the client disconnects now, its retry finds the blob.
         tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), self.finish_now(digest))))

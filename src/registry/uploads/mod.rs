@@ -32,9 +32,6 @@ impl Uploads {
 
     /// The revision at which a repository got a blob. An upload may have been forwarded by another node, which has checked
     /// the permission, so there is no client's view to ask.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn finished_at(
         &self,
         repository: &RepositoryName,

@@ -303,9 +303,6 @@ impl SessionGuard {
 
     /// Receives a request's body, of `length` bytes if that is known. The bytes only count once [`SessionGuard::commit`] or
     /// [`SessionGuard::finish`] is called. After an error, the session is as it was before.
-    ///
-    /// # Errors
-    /// See [`UploadError`].
     pub(crate) async fn append<S, E>(&mut self, body: S, length: Option<u64>) -> Result<(), UploadError>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin,
@@ -384,9 +381,6 @@ impl SessionGuard {
     }
 
     /// Keeps the bytes of the request. Returns the new offset.
-    ///
-    /// # Errors
-    /// The session was cancelled, or the disk failed.
     pub(crate) async fn commit(mut self) -> Result<u64, UploadError> {
         self.session.check_open()?;
         match &mut *self.content {

@@ -53,9 +53,6 @@ pub(crate) struct Grant {
 
 impl Repository {
     /// Hands out a manifest or a blob; `None` if the repository does not have it, or only had it before it was deleted as a whole.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn content(&self, item: Item, purpose: Purpose) -> Result<Option<Handout>, StorageError> {
         let Some(grant) = self.find(item)? else { return Ok(None) };
         let is_blocked = grant.is_manifest() && self.registry.blocked_by(&grant.digest)?.is_some();

@@ -67,17 +67,11 @@ impl View {
     }
 
     /// Whether a manifest is blocked, and this client may not examine it. That needs the permission `audit`.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn withholds(&self, digest: &Digest) -> Result<bool, StorageError> {
         Ok(!self.client.may(Permission::Audit, None) && self.registry.blocked_by(digest)?.is_some())
     }
 
     /// Adds the texts of the blocks that stop a manifest, if the client may audit. Returns how many bytes were added.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn add_blocks(
         &self,
         digest: &Digest,
@@ -157,9 +151,6 @@ impl View {
     }
 
     /// The first repository after `after` that is wanted.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn next_repository(
         &self,
         after: Option<&RepositoryName>,
@@ -171,9 +162,6 @@ impl View {
 
     /// Up to `limit` names of repositories after `after`. An access token for the catalog names no repository, so only the
     /// access rules decide.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn catalog(&self, after: Option<&str>, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
         self.names(after, limit, |name| self.client.is_permitted(Permission::Pull, Some(name)))
     }
@@ -191,9 +179,6 @@ impl View {
     }
 
     /// Up to `limit` repositories after `after`, with their sizes.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn repository_sizes(
         &self,
         after: Option<&RepositoryName>,
@@ -207,9 +192,6 @@ impl View {
 
     /// Up to `limit` wanted repositories after `after` that were deleted, with the bytes that each keeps. Unless the client may
     /// audit, only those that it may restore.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn deleted_repositories(
         &self,
         after: Option<&RepositoryName>,
@@ -230,9 +212,6 @@ impl View {
     }
 
     /// What the client may see of the next `limit` changes.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn changes(&self, after: Place, limit: usize) -> Result<VisibleChanges, StorageError> {
         let mut changes = self.registry.changes(after, limit)?;
         let end = changes.last().map(|(place, _)| *place);
@@ -243,18 +222,12 @@ impl View {
 
     /// How many bytes of a quota on a repository are used. That includes other repositories, so it is `None` unless the
     /// quota limits this client, or the client may audit.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn used_bytes(&self, quota: &Quota, repository: &RepositoryName) -> Result<Option<u64>, StorageError> {
         let may_know = self.client.may(Permission::Audit, None) || self.client.may(Permission::Push, Some(repository));
         may_know.then(|| self.registry.used_bytes(quota, repository)).transpose()
     }
 
     /// The access rules; `None` unless the client may audit.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn access_rules(&self) -> Result<Option<Arc<AccessRules>>, StorageError> {
         self.client.may(Permission::Audit, None).then(|| self.documents.access(&self.registry)).transpose()
     }

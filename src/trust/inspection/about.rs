@@ -27,9 +27,6 @@ impl Examiner {
     }
 
     /// What the image with the newest tag says; `None` if there are only attachments, or no tags.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn about_repository(&self, repository: &Repository) -> Result<Option<About>, StorageError> {
         let size = self.registry().repository_size(repository.name())?.unwrap_or_default();
         let key = (repository.name().clone(), size.bytes, size.pushed_ms);

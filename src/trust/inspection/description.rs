@@ -137,9 +137,6 @@ pub(crate) struct Attachment {
 
 impl Examiner {
     /// Describes an image, except for what uses it. `tag` is the one by which it was named.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn inspect(
         &self,
         repository: &Repository,

@@ -58,9 +58,6 @@ impl Inspector {
     }
 
     /// The scans that these rules, or else those in force, do not keep.
-    ///
-    /// # Errors
-    /// Damaged data, or rules that cannot be read.
     pub(crate) async fn old_scans(&self, rules: Option<Arc<RetentionRules>>) -> Result<OldScans, HttpError> {
         let rules = match rules {
             Some(rules) => rules,

@@ -19,10 +19,7 @@ pub(crate) struct ImageSummary {
 }
 
 impl ImageSummary {
-    /// Reads a manifest and, for an index, those below it. Blocks.
-    ///
-    /// # Errors
-    /// Damaged data.
+    /// Reads a manifest and, for an index, those below it. Does blocking I/O.
     pub(crate) fn of(repository: &Repository, digest: &Digest) -> Result<Self, StorageError> {
         let document = json_body(repository, digest)?;
         if document.is_null() {

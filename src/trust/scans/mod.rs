@@ -32,7 +32,7 @@ pub(crate) use tables::{Question, Severity, Tables};
 /// How many envelopes, statements and predicates a report may be wrapped in.
 const WRAPPERS_MAX: usize = 6;
 
-/// Reads a report, within a [`budget`] in proportion to its size. Blocks.
+/// Reads a report, within a [`budget`] in proportion to its size. Does blocking I/O.
 pub(crate) fn read(bytes: &[u8]) -> Report {
     let mut report = Report::default();
     let account = budget::within(bytes.len(), || read_text(&text_of(bytes), &mut report, WRAPPERS_MAX));
@@ -44,7 +44,7 @@ pub(crate) fn read(bytes: &[u8]) -> Report {
     report.finished()
 }
 
-/// What an in-toto statement says, as a file that other tools can read; `None` if the bytes are no statement. Blocks.
+/// What an in-toto statement says, as a file that other tools can read; `None` if the bytes are no statement. Does blocking I/O.
 pub(crate) fn predicate(statement: &[u8]) -> Option<Vec<u8>> {
     let predicate = Json::parse(std::str::from_utf8(statement).ok()?)?.get("predicate");
     predicate

@@ -123,9 +123,6 @@ impl Question {
     }
 
     /// Reads `NAME` or `NAME@VERSION`.
-    ///
-    /// # Errors
-    /// The text is no such name.
     pub(crate) fn package(text: &str) -> Result<Self, String> {
         let text = crate::values::text::bare(text).to_lowercase();
         if text.is_empty()

@@ -25,7 +25,7 @@ const KINDS_MAX: usize = 4;
 
 /// Reads content that is not part of the state, but a file on some nodes.
 pub(crate) trait Files {
-    /// The bytes, and `factor` times as much memory for parsing them. Blocks.
+    /// The bytes, and `factor` times as much memory for parsing them. Does blocking I/O.
     ///
     /// # Errors
     /// Why they cannot be read in time.
@@ -80,10 +80,7 @@ fn referrers(images: ImageGraph<'_>, subject: &Digest) -> Result<Vec<(Digest, Re
     Ok(found.into_iter().map(|(_, digest, label)| (digest, label)).collect())
 }
 
-/// The referrers that a search for any kind may need. Blocks.
-///
-/// # Errors
-/// Damaged data.
+/// The referrers that a search for any kind may need. Does blocking I/O.
 pub(crate) fn newest_of_each_kind(images: ImageGraph<'_>, subject: &Digest) -> Result<BTreeSet<Digest>, StorageError> {
     let (mut found, mut counts) = (referrers(images, subject)?, HashMap::new());
     // Images are checked for an approval more often than for anything else.
@@ -109,9 +106,6 @@ pub(crate) struct SignatureSearch<'a> {
 impl SignatureSearch<'_> {
     /// Calls `is_enough` for each signature of `subject`, until it returns true. Returns whether it did. Signatures that seem to
     /// be of this `kind` come first, and among them the newest: daily scans must not hide the one approval.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn any(
         &self,
         subject: &Digest,
@@ -185,9 +179,6 @@ impl SignatureSearch<'_> {
     }
 
     /// Verifies a layer of this repository.
-    ///
-    /// # Errors
-    /// Damaged data.
     pub(crate) fn statement(&self, layer: &Layer) -> Result<Result<Arc<Statement>, Unusable>, StorageError> {
         // Before the cache, so that a node that has verified it elsewhere decides like the others.
         let digest = layer.digest();

@@ -104,9 +104,6 @@ impl Direct {
 
     /// Writes the bytes that do not fill a buffer, padded to whole blocks, so the file may become longer than its
     /// content. They also stay in the buffer, to be written again when more follow.
-    ///
-    /// # Errors
-    /// The disk failed.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         let padded = self.filled.next_multiple_of(ALIGNMENT);
         self.memory[self.aligned + self.filled..self.aligned + padded].fill(0);

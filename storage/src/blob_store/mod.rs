@@ -67,9 +67,6 @@ impl Drop for TakenOut {
 impl BlobStore {
     /// Opens the store in a data directory: creates its directories, and deletes what a crash has left in `staging/`.
     /// Blobs leave `min_free` bytes on the disk for the log and the state.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn open(dir: &Path, min_free: u64) -> Result<Self, StorageError> {
         let layout = BlobPaths::prepare(dir)?;
         let room = Room::new(dir.to_path_buf(), min_free);
@@ -113,9 +110,6 @@ impl BlobStore {
     }
 
     /// Adds up the sizes of all blobs. From then on, the store keeps the sum up to date.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn measure(&self) -> Result<(), StorageError> {
         self.inner.room.measure(|| {
             let mut sum = 0;
@@ -130,17 +124,11 @@ impl BlobStore {
     }
 
     /// The size of the file system in bytes.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn capacity_bytes(&self) -> Result<u64, StorageError> {
         self.inner.room.capacity()
     }
 
     /// The free disk space in bytes.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn free_bytes(&self) -> Result<u64, StorageError> {
         self.inner.room.free()
     }
@@ -170,9 +158,6 @@ impl BlobStore {
     }
 
     /// Opens a blob for reading; `None` if this node does not have it.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn open_blob(&self, digest: &Digest) -> Result<Option<BlobFile>, StorageError> {
         let path = self.path(digest);
         let file = match File::open(&path) {
@@ -200,9 +185,6 @@ impl BlobStore {
     }
 
     /// The size of a blob in bytes; `None` if this node does not have it.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn size(&self, digest: &Digest) -> Result<Option<u64>, StorageError> {
         let found = self.size_on_disk(digest)?;
         // Checked after finding the file, which may just have got its name.
@@ -233,9 +215,6 @@ impl BlobStore {
     ///
     /// The removal is not synced. If the blob returns after a power cut, the next comparison of all files with the
     /// state finds it.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn take_out(&self, digest: &Digest) -> Result<Option<TakenOut>, StorageError> {
         let path = self.path(digest);
         let name = format!("{:016x}.removed", RandomState::new().hash_one(digest));
@@ -256,9 +235,6 @@ impl BlobStore {
     ///
     /// It stays there until the store has a good copy, and then as one of the newest [`ASIDE_MAX`], so that operators can
     /// examine it. If the disk is full, replaced files are deleted.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn set_aside(&self, blob: &BlobFile) -> Result<Option<PathBuf>, StorageError> {
         let digest = blob.digest();
         let (path, folder) = (self.path(digest), self.inner.layout.damaged());
@@ -280,9 +256,6 @@ impl BlobStore {
     }
 
     /// Damaged files that have not been replaced yet. [`BlobStore::take_back`] returns them to the store.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn not_replaced(&self) -> Result<Vec<BlobFile>, StorageError> {
         let mut files = Vec::new();
         for digest in self.inner.layout.all_aside()? {
@@ -297,9 +270,6 @@ impl BlobStore {
     }
 
     /// Returns a file to the store that turned out to be intact.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn take_back(&self, digest: &Digest) -> Result<(), StorageError> {
         let (aside, path) = (self.inner.layout.aside(digest), self.path(digest));
         let _turn = self.inner.naming.lock();
@@ -312,9 +282,6 @@ impl BlobStore {
     }
 
     /// All blobs with their sizes in bytes, in no particular order. For large stores prefer [`BlobStore::for_each`].
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn list(&self) -> Result<Vec<(Digest, u64)>, StorageError> {
         let mut blobs = Vec::new();
         self.for_each(&mut |digest, size_bytes| blobs.push((digest, size_bytes)))?;
@@ -323,9 +290,6 @@ impl BlobStore {
 
     /// Calls `visit` for each blob with its size in bytes, in no particular order. May miss blobs that are added or
     /// removed in the meantime.
-    ///
-    /// # Errors
-    /// `Io`. Some blobs may have been visited.
     pub fn for_each(&self, visit: &mut dyn FnMut(Digest, u64)) -> Result<(), StorageError> {
         self.inner.layout.walk(&mut |digest, size_bytes| {
             if !self.is_unsynced(&digest) {

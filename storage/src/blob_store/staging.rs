@@ -172,9 +172,6 @@ impl Staging {
 
     /// The file, for reading what has been written so far. Call this before the first write, because the file then stays in
     /// the page cache.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn share(&mut self) -> Result<File, StorageError> {
         self.never_direct = true;
         self.file.try_clone().map_err(|error| StorageError::io(&self.path, error))
@@ -224,9 +221,6 @@ impl Staging {
     }
 
     /// Reads written bytes at an offset into `buffer`. Returns how many, or 0 at the end.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, StorageError> {
         // A failed write may have left bytes beyond the length, and a direct write may have left padding. Neither is
         // content.
@@ -244,9 +238,6 @@ impl Staging {
     }
 
     /// Drops everything from `length` on. Does nothing if the file is not longer.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn truncate(&mut self, length: u64) -> Result<(), StorageError> {
         if length >= self.length {
             return Ok(());
@@ -273,9 +264,6 @@ impl Staging {
 
     /// The digest of everything written so far, and that of its checksums, for [`Staging::seal_copy`]. For sha256 both are
     /// already known, unless [`Staging::truncate`] has shortened the file. Otherwise the file is read again.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn digests(&self, algorithm: Algorithm) -> Result<(Digest, Digest), StorageError> {
         let (digest, sums) = self.measure(algorithm)?;
         Ok((digest, sums.digest()))
@@ -297,9 +285,6 @@ impl Staging {
 
     /// [`Staging::seal`] for a copy of content that has been hashed elsewhere. It is only hashed again if its checksums do
     /// not have the digest `sums` (ADR 0013).
-    ///
-    /// # Errors
-    /// See [`Staging::seal`].
     pub fn seal_copy(self, digest: &Digest, sums: &Digest) -> Result<u64, SealError> {
         match self.running.as_ref().map(|running| running.sums.clone().finish()) {
             Some(own) if own.digest() == *sums => self.publish(digest, &own),

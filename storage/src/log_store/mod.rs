@@ -53,7 +53,7 @@ pub trait Log: Send + Sync {
     /// Queues entries that follow the last one, in ascending order of their index. `done` is called once they are durable
     /// and can be read. An entry may have up to 64 MiB.
     ///
-    /// Blocks while the store [is full](Self::is_full).
+    /// Waits while the store [is full](Self::is_full).
     fn append(&self, entries: Vec<(u64, Bytes)>, done: Done);
 
     /// Whether 4096 operations or 64 MiB are queued. Further operations block.

@@ -85,9 +85,6 @@ pub trait Metadata: Send + Sync {
     fn stream(&self) -> Result<Box<dyn RowStream>, StorageError>;
 
     /// Starts a new, empty generation. The current one stays in use.
-    ///
-    /// # Errors
-    /// `Io`, `Sled`.
     fn begin_install(&self) -> Result<Box<dyn Install>, StorageError>;
 
     /// How long the writer thread of the current generation has been busy with its current write; zero if it is idle.

@@ -98,9 +98,6 @@ enum Scenario {
 }
 
 /// Runs a scenario. Needs the programs of `make tools`, and must be [enclosed](super::enclosed_for_machines).
-///
-/// # Errors
-/// It fails.
 pub async fn kubernetes(Choice { scenario, machines, image, from }: Choice, seed: u64) -> anyhow::Result<()> {
     let [helm] = tools::find(["helm"])?;
     let from = match from.as_str() {

@@ -27,9 +27,6 @@ use crate::documents::{join, parse_stored, split};
 
 impl Import {
     /// Applies the blocks of some images before these arrive, so that they can never be pulled.
-    ///
-    /// # Errors
-    /// A block cannot be read or applied.
     pub(super) async fn apply_blocks(
         &self,
         archive: &Archive,
@@ -53,9 +50,6 @@ impl Import {
     }
 
     /// Applies the documents in the archive, or says that there are some.
-    ///
-    /// # Errors
-    /// They cannot be read or applied.
     pub(super) async fn apply_documents(&self, archive: &Archive, entry: &Descriptor) -> anyhow::Result<()> {
         if !self.everything {
             say("The archive also contains users, access rules, policies and settings. Apply them with --everything.");

@@ -46,9 +46,6 @@ impl Present {
 
 impl Import {
     /// What the registry here has. For an import from another registry, also the contents of its indexes.
-    ///
-    /// # Errors
-    /// It does not answer, or refuses.
     pub(super) async fn present(&self, provider: &Provider) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
         // Later requests are repeated for a minute, which would be in vain with a mistyped URL.
         self.node.open(Method::GET, "/startupz", |request| request.timeout(api::RETRY_TIMEOUT)).await?;

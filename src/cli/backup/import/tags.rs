@@ -91,9 +91,6 @@ impl TagPut {
 
 impl Import {
     /// Changes the tags of complete images. If an export is restored, `fetched` has the manifests that came from an upstream.
-    ///
-    /// # Errors
-    /// The registry here does not answer.
     pub(super) async fn change_tags(
         &self,
         provider: &Provider,
